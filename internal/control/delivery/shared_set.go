@@ -15,11 +15,20 @@ import (
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/shared"
+	"muster.internal/internal/sys/safego"
 )
 
 // sharedRetryWait is how long a poll waits, instead of linkWait, if the agent could not load the DNS zone or
 // the overlay's peer list. The agent retries the load between two polls, so its polls must be short.
 const sharedRetryWait = 10 * time.Second
+
+// The placements of a rollout's batch return to DNS over a few seconds, and each version of the zone costs a
+// response to every node. So polls are not woken for the first of those placements until the last one is back,
+// the zone changes in another way, or a time has passed that grows with the fleet.
+const (
+	collectTimePerNode = 5 * time.Millisecond
+	maxCollectTime     = 5 * time.Second
+)
 
 // A sharedCache holds the target blueprint's DNS zone and its list of overlay peers, so that agents' polls
 // can deliver them without a database query. These two are called shared sets.
@@ -37,7 +46,8 @@ type sharedView struct {
 	// withdrawing is set while a DNS record has been removed from the zone, and the planner waits for the
 	// DNS servers to load the zone without it.
 	withdrawing bool
-	outdated    chan struct{} // closed once the DNS zone or the peer list has a newer version
+	zone        *api.DNSZone
+	outdated    chan struct{} // closed to tell the polls that the DNS zone or the peer list has a newer version
 }
 
 // Values of the label "kind" of muster_shared_updates_total.
@@ -60,8 +70,7 @@ func newSharedCache(metrics prometheus.Registerer) *sharedCache {
 }
 
 // loadShared loads the DNS zone and the overlay's peer list of the current target blueprint into s.shared.
-// It does nothing if the argument target is the ID of the blueprint that is already cached. It wakes the
-// agents' waiting polls if the zone or the list has a new version.
+// It does nothing if the argument target is the ID of the blueprint that is already cached.
 func (s *Service) loadShared(ctx context.Context, target string) error {
 	c := s.shared
 	if c.view.Load().target == target {
@@ -80,29 +89,54 @@ func (s *Service) loadShared(ctx context.Context, target string) error {
 	if b == nil || b.ID == was.target {
 		return nil
 	}
+	c.load(b)
+	return nil
+}
 
+// load replaces the cache's content with that of b, and wakes the agents' waiting polls if the zone or the
+// list has a new version. The caller holds c.loading.
+func (c *sharedCache) load(b *api.Blueprint) {
+	was := c.view.Load()
 	next := &sharedView{
 		target:   b.ID,
 		logs:     map[string]shared.Log{},
 		readers:  blueprint.NewSharedReaders(b),
+		zone:     b.DNS,
 		outdated: was.outdated,
 	}
 	next.withdrawing = b.DNS != nil && slices.ContainsFunc(b.DNS.Records, func(r api.DNSRecord) bool {
 		return r.Withdrawal != nil && r.Withdrawal.ConfirmedAt.IsZero()
 	})
+	var changed []string
 	for name, v := range b.Shared {
 		log := was.logs[name]
 		if log.Version() != v.Version {
 			log = log.Append(shared.New(v.Version, blueprint.SharedEntries(b, name)))
-			next.outdated = make(chan struct{})
+			changed = append(changed, name)
 		}
 		next.logs[name] = log
 	}
 	c.view.Store(next)
-	if next.outdated != was.outdated {
-		close(was.outdated)
+	if slices.Equal(changed, []string{resource.SharedZone}) && blueprint.IsPartlyBack(was.zone, b.DNS) {
+		safego.After(min(time.Duration(len(b.Nodes))*collectTimePerNode, maxCollectTime), func() {
+			c.loading.Lock()
+			defer c.loading.Unlock()
+			if c.view.Load().outdated == was.outdated { // otherwise the polls have been woken since
+				c.wakePolls()
+			}
+		})
+	} else if len(changed) > 0 {
+		c.wakePolls()
 	}
-	return nil
+}
+
+// wakePolls makes the waiting polls compare their agents' copies with the cache. The caller holds c.loading.
+func (c *sharedCache) wakePolls() {
+	was := c.view.Load()
+	next := *was
+	next.outdated = make(chan struct{})
+	c.view.Store(&next)
+	close(was.outdated)
 }
 
 // followTarget updates the cached DNS zone and overlay peer list if the audit entries announce a new target

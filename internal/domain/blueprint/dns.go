@@ -1,8 +1,11 @@
 package blueprint
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
+	"slices"
+	"strconv"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -25,9 +28,9 @@ func (r *Renderer) dnsVariable(p *api.BlueprintPlacement, name string) (string, 
 	return fmt.Sprintf(header, d.Domain, int(d.TTLTime().Seconds())), true
 }
 
-// zoneEntries returns the lines of the zone file for z, keyed by "NAME ADDRESS". z may be nil. It
-// writes only validated labels and parsed addresses, so that text from a node cannot inject a
-// record.
+// zoneEntries returns the lines of the zone file for z, keyed by "NAME ADDRESS". z may be nil. Publishing or
+// withdrawing a placement changes only the entry of its module's name. zoneEntries writes only validated
+// labels and parsed addresses, so that text from a node cannot inject a record.
 func zoneEntries(z *api.DNSZone) map[string]string {
 	if z == nil {
 		return nil
@@ -56,12 +59,42 @@ func zoneEntries(z *api.DNSZone) map[string]string {
 			name += "." + r.Module
 		}
 		suffix := " " + address.String()
-		text := name + " " + kind + suffix + "\n"
-		if r.Published { // also list the placement under its module's name, with address and SRV records
-			entries[r.Module+suffix] = r.Module + " " + kind + suffix + "\n"
-			text += fmt.Sprintf("%s SRV 0 1 %d %s\n_%[1]s._tcp SRV 0 1 %[2]d %[3]s\n", r.Module, r.Port, name)
+		entries[name+suffix] += name + " " + kind + suffix + "\n"
+		if !r.Published {
+			continue
 		}
-		entries[name+suffix] += text
+		// Also list the placement under its module's name. Placements on one node share the address record.
+		text := cmp.Or(entries[r.Module+suffix], r.Module+" "+kind+suffix+"\n")
+		target := " SRV 0 1 " + strconv.Itoa(r.Port) + " " + name + "\n"
+		entries[r.Module+suffix] = text + r.Module + target + "_" + r.Module + "._tcp" + target
 	}
 	return entries
+}
+
+// IsPartlyBack reports whether the zone next differs from old only in publishing placements of modules that
+// were already in DNS, and that each have more placements about to return from a restart. No client is then
+// waiting for the change, and another change is likely to follow within seconds. Either zone may be nil.
+func IsPartlyBack(old, next *api.DNSZone) bool {
+	if old == nil || next == nil || len(old.Records) != len(next.Records) {
+		return false
+	}
+	wasServed, isRestarting := map[string]bool{}, map[string]bool{} // by module name
+	var grown []string                                              // the modules of the newly published placements
+	for i, r := range next.Records {
+		was := old.Records[i]
+		isSamePlacement := was.Placement == r.Placement && was.Name == r.Name && was.Address == r.Address
+		staysAsPublished := r.Published && r.Port == was.Port
+		switch {
+		case !isSamePlacement, was.Published && !staysAsPublished:
+			return false
+		case was.Published:
+			wasServed[r.Module] = true
+		case r.Published:
+			grown = append(grown, r.Module)
+		case r.Restarting:
+			isRestarting[r.Module] = true
+		}
+	}
+	isUrgent := func(module string) bool { return !wasServed[module] || !isRestarting[module] }
+	return len(grown) > 0 && !slices.ContainsFunc(grown, isUrgent)
 }

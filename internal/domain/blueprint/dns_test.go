@@ -1,7 +1,9 @@
 package blueprint
 
 import (
+	"fmt"
 	"testing"
+	"unicode"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/shared"
@@ -19,20 +21,62 @@ func TestZoneEntries(t *testing.T) {
 		{Module: "web-1", Name: "web-1-1", Address: "192.0.2.8"},
 	}})).Text("")
 	const want = `web A 192.0.2.1
-web AAAA 2001:db8::3
-web-1-1 A 192.0.2.8
-web-1.web A 192.0.2.1
 web SRV 0 1 80 web-1.web
 _web._tcp SRV 0 1 80 web-1.web
-web-2 A 192.0.2.1
 web SRV 0 1 81 web-2
 _web._tcp SRV 0 1 81 web-2
-web-3 AAAA 2001:db8::3
+web AAAA 2001:db8::3
 web SRV 0 1 80 web-3
 _web._tcp SRV 0 1 80 web-3
+web-1-1 A 192.0.2.8
+web-1.web A 192.0.2.1
+web-2 A 192.0.2.1
+web-3 AAAA 2001:db8::3
 web-4 A 192.0.2.4
 `
 	if got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
+	}
+}
+
+func TestIsPartlyBack(t *testing.T) {
+	// Each letter is a placement: published, published on another port or at another address, restarting, or
+	// down. Capitals belong to a second module.
+	zone := func(states string) *api.DNSZone {
+		z := new(api.DNSZone)
+		for i, letter := range states {
+			r := api.DNSRecord{Placement: fmt.Sprint(i), Module: fmt.Sprint(unicode.IsUpper(letter))}
+			switch unicode.ToLower(letter) {
+			case 'p':
+				r.Published = true
+			case 'o':
+				r.Published, r.Port = true, 81
+			case 'a':
+				r.Published, r.Address = true, "192.0.2.1"
+			case 'r':
+				r.Restarting = true
+			}
+			z.Records = append(z.Records, r)
+		}
+		return z
+	}
+	for _, c := range []struct {
+		name, old, next string
+		want            bool
+	}{
+		{"the first of a batch", "prr", "ppr", true},
+		{"the last of a batch", "ppr", "ppp", false},
+		{"a recovery", "pdd", "ppd", false},
+		{"the module's only record", "rr", "pr", false},
+		{"with a failure", "pprr", "pdpr", false},
+		{"with a new port", "prr", "opr", false},
+		{"with a new address", "prr", "apr", false},
+		{"with a removal", "prrp", "ppr", false},
+		{"with a recovery in another module", "prrPD", "pprPP", false},
+		{"no change", "pr", "pr", false},
+	} {
+		if got := IsPartlyBack(zone(c.old), zone(c.next)); got != c.want {
+			t.Errorf("%s: got %v", c.name, got)
+		}
 	}
 }

@@ -1,0 +1,67 @@
+package delivery
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/testbed"
+)
+
+func TestReturningBatchWakesPollsOnce(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		c, version := newSharedCache(prometheus.NewRegistry()), int64(0)
+		// wakes loads a zone in which the first of five placements are published and the others restart. It
+		// reports whether polls are woken within the given time.
+		wakes := func(published int, within time.Duration) bool {
+			version++
+			b := &api.Blueprint{
+				Nodes: make([]api.BlueprintNode, 1000), DNS: new(api.DNSZone),
+				Shared: map[string]api.SharedVersion{resource.SharedZone: {Version: version}},
+			}
+			for i := range 5 {
+				r := api.DNSRecord{Placement: fmt.Sprint(i), Module: "web", Published: i < published, Restarting: i >= published}
+				b.DNS.Records = append(b.DNS.Records, r)
+			}
+			outdated := c.view.Load().outdated
+			c.loading.Lock()
+			c.load(b)
+			c.loading.Unlock()
+			if got := c.view.Load().logs[resource.SharedZone].Version(); got != version {
+				t.Errorf("a new poll would get version %d, want %d", got, version)
+			}
+			time.Sleep(within)
+			synctest.Wait()
+			select {
+			case <-outdated:
+				return true
+			default:
+				return false
+			}
+		}
+		for _, step := range []struct {
+			name      string
+			published int
+			within    time.Duration
+			want      bool
+		}{
+			{"the first zone", 2, 0, true},
+			{"one is back", 3, time.Second, false},
+			{"two are back", 4, time.Second, false},
+			{"all are back", 5, 0, true},
+			{"the next batch leaves", 2, 0, true},
+			{"one is back again", 3, 0, false},
+			{"one fails meanwhile", 2, 0, true},
+			{"the others never return", 3, maxCollectTime, true},
+		} {
+			if got := wakes(step.published, step.within); got != step.want {
+				t.Errorf("%s: polls woken = %v", step.name, got)
+			}
+		}
+	})
+}
