@@ -16,6 +16,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"net/http"
 	"net/url"
 	"path"
@@ -247,6 +248,14 @@ type requestInfo struct {
 
 type requestInfoKey struct{}
 
+// browserHeaders keep a browser from rendering or storing a response. All responses share the values.
+var browserHeaders = http.Header{
+	"X-Content-Type-Options":  {"nosniff"},
+	"Content-Security-Policy": {"default-src 'none'; frame-ancestors 'none'"},
+	"Referrer-Policy":         {"no-referrer"},
+	"Cache-Control":           {"no-store"},
+}
+
 func requestInfoOf(ctx context.Context) *requestInfo {
 	return ctx.Value(requestInfoKey{}).(*requestInfo)
 }
@@ -315,10 +324,7 @@ func (a *API) dispatch(out *statusRecorder, r *http.Request, q *requestInfo) {
 		_ = http.NewResponseController(out).SetReadDeadline(time.Now().Add(ratelimit.BodyTimeout))
 	}
 	h := out.Header()
-	h.Set("X-Content-Type-Options", "nosniff")
-	h.Set("Content-Security-Policy", "default-src 'none'; frame-ancestors 'none'")
-	h.Set("Referrer-Policy", "no-referrer")
-	h.Set("Cache-Control", "no-store")
+	maps.Copy(h, browserHeaders)
 	a.advertiseIdempotency(h)
 
 	p := validateURL(r)

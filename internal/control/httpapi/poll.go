@@ -118,13 +118,5 @@ func (a *API) advancePoll(p *openPoll) {
 		a.rejectRequest(hc, (*api.Problem)(a.toProblem(p.ctx, err)))
 		return
 	}
-	hc.SetHeader("Content-Type", "application/json")
-	hc.SetStatus(http.StatusOK)
-	// Updates that many agents receive, such as those of the DNS zone, are already encoded. Write them
-	// from that one copy, to save memory.
-	if len(response.Shared) > 0 {
-		_ = writeLinkResponse(hc.BodyWriter(), response) // the client may have disconnected
-		return
-	}
-	_ = a.huma.Marshal(hc.BodyWriter(), "application/json", response) // the client may have disconnected
+	_ = a.sendLinkResponse(hc, response) // the client may have disconnected
 }

@@ -1,0 +1,85 @@
+package httpapi_test
+
+import (
+	"compress/gzip"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http/httptest"
+	"reflect"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/httpapi"
+)
+
+// fixedPolls is a Service that answers every long poll at once, with the same response.
+type fixedPolls struct {
+	*fake
+	oneStepPoll
+	response api.LinkResponse
+}
+
+type fixedSession struct {
+	httpapi.Session
+	service *fixedPolls
+}
+
+func (f *fixedPolls) As(c api.Caller) httpapi.Session { return fixedSession{f.fake.As(c), f} }
+
+func (s fixedSession) NewLongPoll(api.LinkPoll) httpapi.LongPoll { return s.service }
+
+func (f *fixedPolls) Advance(context.Context) (api.LinkResponse, bool, error) {
+	return f.response, true, nil
+}
+
+func TestSharedUpdateIsSmallOnTheWire(t *testing.T) {
+	for _, c := range []struct {
+		name        string
+		lines       int
+		accept      string
+		declaration *resource.Declaration
+		encoding    string
+	}{
+		{name: "a batch", lines: 100, accept: "gzip", encoding: "gzip"},
+		{name: "one record", lines: 1, accept: "gzip"},
+		{name: "a large snapshot", lines: 10_000, accept: "gzip"},
+		{name: "a client without gzip", lines: 100},
+		{name: "with a declaration", lines: 100, accept: "gzip", declaration: &resource.Declaration{Resources: []resource.Resource{}}},
+	} {
+		changes := fmt.Appendf(nil, `{"web":%q}`, strings.Repeat("web A 192.0.2.1\n", c.lines))
+		update := api.SharedUpdate{Name: resource.SharedZone, Changes: []json.RawMessage{changes}}
+		service := &fixedPolls{fake: new(fake)}
+		service.response = api.LinkResponse{Declaration: c.declaration, Shared: []api.SharedUpdate{update}}
+		r := httptest.NewRequest(api.OpLinkNext.Method(), api.OpLinkNext.Path(), strings.NewReader("{}"))
+		r.Header.Set("Authorization", "Bearer node")
+		r.Header.Set("Accept-Encoding", c.accept)
+		w := httptest.NewRecorder()
+		httpapi.New(service, httpapi.Options{}).ServeHTTP(w, r)
+
+		header := w.Result().Header
+		if header.Get("Content-Encoding") != c.encoding || header.Get("Content-Security-Policy") != "" {
+			t.Fatalf("%s: the headers are %v", c.name, header)
+		}
+		var body io.Reader = w.Body
+		if c.encoding != "" {
+			if w.Body.Len() > len(changes)/4 {
+				t.Errorf("%s: %d bytes for %d bytes of changes", c.name, w.Body.Len(), len(changes))
+			}
+			var err error
+			if body, err = gzip.NewReader(body); err != nil {
+				t.Fatal(err)
+			}
+		}
+		var got api.LinkResponse
+		if err := json.NewDecoder(body).Decode(&got); err != nil {
+			t.Fatalf("%s: %v", c.name, err)
+		}
+		if !reflect.DeepEqual(got.Shared, service.response.Shared) {
+			t.Errorf("%s: the update has changed", c.name)
+		}
+	}
+}
