@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 )
 
 // newTestClient returns a client of a server whose handler h receives the request
@@ -235,5 +236,26 @@ func TestPutBlobSendsItsSize(t *testing.T) {
 	})
 	if err := c.PutBlob(t.Context(), "sha256:x", 5, strings.NewReader("hello and more")); err != nil || got.String() != "hello" {
 		t.Errorf("%v %q", err, got.String())
+	}
+}
+
+func TestNodeSendsLargeBodyInSmallRecords(t *testing.T) {
+	report := resource.Report{Version: strings.Repeat("x", 300<<10)}
+	c, _ := newTestClient(t, func(_ int, w http.ResponseWriter, r *http.Request) {
+		// A Read with a large buffer returns what one TLS record holds.
+		buffer, total, largest := make([]byte, 64<<10), 0, 0
+		for err := error(nil); err == nil; {
+			var n int
+			n, err = r.Body.Read(buffer)
+			total, largest = total+n, max(largest, n)
+		}
+		if int64(total) != r.ContentLength || largest != smallRecord {
+			t.Errorf("received %d of %d bytes, in records of up to %d", total, r.ContentLength, largest)
+		}
+		w.WriteHeader(http.StatusNoContent)
+	})
+	c.hasCertificate = true
+	if err := c.LinkReport(t.Context(), report); err != nil {
+		t.Fatal(err)
 	}
 }

@@ -138,6 +138,10 @@ func (c *Client) newRequest(ctx context.Context, address string, k call, newBody
 		return nil, fmt.Errorf("invalid request path %s", k.path)
 	}
 	req.ContentLength = size
+	if c.hasCertificate && k.stream == nil && size > smallRecord {
+		req.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(smallReads{newBody()}), nil }
+		req.Body = io.NopCloser(smallReads{body})
+	}
 	switch {
 	case k.stream != nil:
 		req.Header.Set("Content-Type", k.op.Consumes)
@@ -159,6 +163,16 @@ func (c *Client) newRequest(ctx context.Context, address string, k call, newBody
 	}
 	return req, nil
 }
+
+// smallRecord is the most bytes of a node's request body that go into one TLS record. For as long as a
+// connection is open, the server keeps a buffer of up to four times the largest record that it has received.
+// With records of the maximum size, that would be up to 64 KiB for each node.
+const smallRecord = 1200
+
+// A smallReads returns at most smallRecord bytes from each Read. net/http sends each as one TLS record.
+type smallReads struct{ body io.Reader }
+
+func (r smallReads) Read(b []byte) (int, error) { return r.body.Read(b[:min(len(b), smallRecord)]) }
 
 // decodeProblem returns the problem in an error response. If the response did not come
 // from muster (but from a proxy, for example), it builds a problem from the status.

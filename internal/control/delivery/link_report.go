@@ -23,14 +23,16 @@ var (
 	mirrorDigestQuery = db.Define("mirrors/digest", `SELECT digest FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
 
 	putReportQuery = db.Define("reports/put", `
-INSERT INTO node_reports (node_id, slot, generation, finished_at, reported_at, digest, document) VALUES ($1, $2, $3, $4, $5, $6, $7)
+INSERT INTO node_reports (node_id, slot, generation, finished_at, reported_at, digest, document, outline)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8)
 ON CONFLICT (node_id, slot) DO UPDATE SET generation = excluded.generation, finished_at = excluded.finished_at,
- reported_at = excluded.reported_at, digest = excluded.digest, document = excluded.document`)
+ reported_at = excluded.reported_at, digest = excluded.digest, document = excluded.document, outline = excluded.outline`)
 	reportDigestQuery = db.Define("reports/digest", `
 SELECT digest, EXISTS (SELECT 1 FROM node_commands WHERE node_id = $1 AND kind = $2) FROM node_reports WHERE node_id = $1 AND slot = 'newest'`)
 	putMirrorQuery = db.Define("mirrors/put", `
-INSERT INTO node_mirrors (node_id, kind, reported_at, digest, document) VALUES ($1, $2, $3, $4, $5)
-ON CONFLICT (node_id, kind) DO UPDATE SET reported_at = excluded.reported_at, digest = excluded.digest, document = excluded.document`)
+INSERT INTO node_mirrors (node_id, kind, reported_at, digest, document, outline) VALUES ($1, $2, $3, $4, $5, $6)
+ON CONFLICT (node_id, kind) DO UPDATE SET
+ reported_at = excluded.reported_at, digest = excluded.digest, document = excluded.document, outline = excluded.outline`)
 )
 
 // notableReportSlot is the value of the column node_reports.slot in the row that holds a node's last
@@ -62,6 +64,10 @@ func (op Operations) LinkReport(ctx context.Context, r resource.Report) (err err
 		return nil
 	}
 
+	outline, err := planning.OutlineReport(r, len(document))
+	if err != nil {
+		return err
+	}
 	return op.Write(ctx, "saving a report", op.Now(), op.by, func(t *store.Tx) error {
 		// The limit on how many audit entries a node may cause must not block a report. The entries written
 		// here either come from AuditNotice, which omits them once that limit is reached, or record the
@@ -82,7 +88,7 @@ func (op Operations) LinkReport(ctx context.Context, r resource.Report) (err err
 			slots = append(slots, notableReportSlot)
 		}
 		for _, slot := range slots {
-			if _, err := t.Exec(putReportQuery, op.by.NodeID, slot, r.Generation, r.Finished, t.Now, digest, document); err != nil {
+			if _, err := t.Exec(putReportQuery, op.by.NodeID, slot, r.Generation, r.Finished, t.Now, digest, document, outline); err != nil {
 				return err
 			}
 		}
@@ -215,14 +221,14 @@ func (s *Service) LoadReport(ctx context.Context, nodeID string) (api.NodeReport
 		if err != nil {
 			return err
 		}
-		newest, err := findReport(r, nodeID, planning.NewestReportSlot)
+		newest, err := planning.FindReport(r, nodeID, planning.NewestReportSlot)
 		if err != nil {
 			return err
 		}
 		if !newest.Found {
 			return api.Problemf(api.CodeNotFound, "the agent of node %s has not reported yet", n.Title())
 		}
-		notable, err := findReport(r, nodeID, notableReportSlot)
+		notable, err := planning.FindReport(r, nodeID, notableReportSlot)
 		out.ReportedAt, out.Report, out.Notable = newest.ReportedAt, newest.Report, nil
 		if notable.Found {
 			out.Notable = &notable.Report
@@ -267,6 +273,13 @@ func (s *Service) saveEncodedMirror(ctx context.Context, now time.Time, by api.C
 	if store.ConstantTimeEqual(digest, sum[:]) {
 		return nil
 	}
+	outline := ""
+	if kind == store.OwnedMirror {
+		var err error
+		if outline, err = planning.OutlineOwned(document); err != nil {
+			return err
+		}
+	}
 	return s.Write(ctx, "saving an agent's reported state", now, by, func(t *store.Tx) error {
 		next := mirror{db.Micros(t.Now), document}
 		if onChange != nil {
@@ -278,7 +291,7 @@ func (s *Service) saveEncodedMirror(ctx context.Context, now time.Time, by api.C
 				return err
 			}
 		}
-		_, err := t.Exec(putMirrorQuery, by.NodeID, kind, next.reportedAt, sum[:], next.document)
+		_, err := t.Exec(putMirrorQuery, by.NodeID, kind, next.reportedAt, sum[:], next.document, outline)
 		return err
 	})
 }
@@ -394,10 +407,4 @@ func (op Operations) SetLinkOwned(ctx context.Context, owned []resource.Owned) e
 		return err
 	}
 	return op.SetLinkOwnedJSON(ctx, string(list), len(owned))
-}
-
-// findReport returns a node's stored apply report. slot is planning.NewestReportSlot or
-// notableReportSlot. The result's field Found is false if there is no such report.
-func findReport(from db.Querier, nodeID, slot string) (planning.StoredReport, error) {
-	return planning.FindReport(from, nodeID, slot, func(document []byte, r *resource.Report) error { return json.Unmarshal(document, r) })
 }

@@ -100,7 +100,7 @@ func (s *Service) outdateHealth(ctx context.Context, nodeID string, lastPoll tim
 		}
 		document, _ := json.Marshal(all) // cannot fail, because the value was just decoded
 		sum := sha256.Sum256(document)
-		_, err = t.Exec(putMirrorQuery, nodeID, planning.HealthMirror, stored.reportedAt, sum[:], string(document))
+		_, err = t.Exec(putMirrorQuery, nodeID, planning.HealthMirror, stored.reportedAt, sum[:], string(document), "")
 		return err
 	})
 }

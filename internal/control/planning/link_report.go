@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"time"
 	"unsafe"
 
@@ -13,8 +14,12 @@ import (
 	"muster.internal/internal/control/ratelimit"
 )
 
-var getReportQuery = db.Define("reports/get", `
+var (
+	getReportQuery = db.Define("reports/get", `
 SELECT generation, finished_at, reported_at, digest, document FROM node_reports WHERE node_id = $1 AND slot = $2`)
+	getOutlineQuery = db.Define("reports/get-outline", `
+SELECT generation, finished_at, reported_at, digest, `+selectOutline+` FROM node_reports WHERE node_id = $1 AND slot = $2`)
+)
 
 // Keys under which the documents that an agent uploads are stored. NewestReportSlot selects, in the
 // table node_reports, the agent's latest report on applying a declaration. HealthMirror selects, in
@@ -49,33 +54,52 @@ type StoredReport struct {
 	Report     resource.Report
 }
 
-// maxDetailedReport is the size in bytes above which FindReportOutline omits a report's details.
-const maxDetailedReport = 1 << 20
-
-// FindReportOutline returns a node's newest report for a caller that needs only its outcomes. In a very
-// large report, the lines lack their reasons and differences, which would take most of the memory.
+// FindReportOutline returns a node's newest report for a caller that needs only its outcomes. The lines
+// lack their differences, and in a very large report also their reasons.
 func FindReportOutline(from db.Querier, nodeID string) (StoredReport, error) {
-	return FindReport(from, nodeID, NewestReportSlot, func(document []byte, r *resource.Report) error {
-		if len(document) <= maxDetailedReport {
-			return json.Unmarshal(document, r)
+	return findSharedOutline(from, nodeID, sharedLists[resource.Line]{})
+}
+
+// findSharedOutline is like FindReportOutline, but reports with equal lines share one list from the given set.
+func findSharedOutline(from db.Querier, nodeID string, lists sharedLists[resource.Line]) (StoredReport, error) {
+	return queryReport(from, getOutlineQuery, nodeID, NewestReportSlot, func(document []byte, r *resource.Report) (err error) {
+		if len(document) > maxOutlined {
+			return decodeHugeOutline(document, r)
 		}
-		// Free the memory that decoding a huge document leaves behind. Request handlers do so
-		// themselves, but the planner calls this function outside any request.
-		defer ratelimit.Reclaim(len(document))
-		lineCount := bytes.Count(document, []byte(`{"ref":`)) // an estimate, used only as a capacity
 		// The outer Lines field hides the embedded report's Lines field from the decoder.
 		outline := struct {
 			*resource.Report
-			Lines []lineOutline `json:"lines"`
-		}{r, make([]lineOutline, 0, lineCount)}
-		err := json.Unmarshal(document, &outline)
-		r.Lines = make([]resource.Line, len(outline.Lines))
-		for i := range r.Lines {
-			r.Lines[i] = outline.Lines[i].Line
+			Lines json.RawMessage `json:"lines"`
+		}{Report: r}
+		if err := json.Unmarshal(document, &outline); err != nil {
+			return err
 		}
+		r.Lines, err = lists.decode(outline.Lines)
 		return err
 	})
 }
+
+// decodeHugeOutline decodes a report without its lines' reasons and differences, which would take most of
+// the memory.
+func decodeHugeOutline(document []byte, r *resource.Report) error {
+	// Free the memory that decoding a huge document leaves behind. Request handlers do so
+	// themselves, but the planner calls this function outside any request.
+	defer ratelimit.Reclaim(len(document))
+	outline := struct {
+		*resource.Report
+		Lines []lineOutline `json:"lines"`
+	}{r, make([]lineOutline, 0, estimateRefs(document))}
+	err := json.Unmarshal(document, &outline)
+	r.Lines = make([]resource.Line, len(outline.Lines))
+	for i := range r.Lines {
+		r.Lines[i] = outline.Lines[i].Line
+	}
+	return err
+}
+
+// estimateRefs returns about how many resources a stored report or list of owned resources describes. A slice
+// with that capacity need not grow, which would allocate five times its final size.
+func estimateRefs(document []byte) int { return bytes.Count(document, []byte(`{"ref":`)) }
 
 // A lineOutline decodes a resource.Line without its reason and differences.
 type lineOutline struct {
@@ -90,12 +114,20 @@ type skippedJSON struct{}
 func (*skippedJSON) UnmarshalJSON([]byte) error { return nil }
 
 // FindReport returns the node's apply report that is stored under the key slot, such as
-// NewestReportSlot. It decodes the report with the given function. Found is false if there is none.
-func FindReport(
-	from db.Querier, nodeID, slot string, decode func([]byte, *resource.Report) error,
+// NewestReportSlot. Found is false if there is none.
+func FindReport(from db.Querier, nodeID, slot string) (StoredReport, error) {
+	return queryReport(from, getReportQuery, nodeID, slot, func(document []byte, r *resource.Report) error {
+		r.Lines = slices.Grow(r.Lines, estimateRefs(document))
+		return json.Unmarshal(document, r)
+	})
+}
+
+// queryReport reads a row of node_reports with the query q, and decodes its report with the given function.
+func queryReport(
+	from db.Querier, q *db.Query, nodeID, slot string, decode func([]byte, *resource.Report) error,
 ) (stored StoredReport, err error) {
 	var document string
-	stored.Found, err = from.Get(getReportQuery, []any{nodeID, slot},
+	stored.Found, err = from.Get(q, []any{nodeID, slot},
 		&stored.generation, &stored.finished, &stored.ReportedAt, &stored.Digest, &document)
 	if err != nil {
 		return stored, err

@@ -3,7 +3,6 @@ package planning
 import (
 	"bytes"
 	"encoding/json"
-	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -13,6 +12,9 @@ import (
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/planner"
 )
+
+var mirrorOutlineQuery = db.Define("mirrors/get-outline", `
+SELECT reported_at, `+selectOutline+` FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
 
 // ReportedState holds the decoded reports of a node's agent.
 type ReportedState struct {
@@ -97,8 +99,9 @@ func (f *FleetReader) loadReports(r *nodeScope, all []FleetNode, indexByID map[s
 	}); err != nil {
 		return err
 	}
+	decoder := reportDecoder{sharedLists[resource.Line]{}, sharedLists[planner.Owned]{}}
 	for _, n := range outdated {
-		if err := f.loadReport(r, n.node, n.kind); err != nil {
+		if err := decoder.load(r, n.node, n.kind, &f.cacheFor(n.node).reported); err != nil {
 			return err
 		}
 	}
@@ -108,30 +111,28 @@ func (f *FleetReader) loadReports(r *nodeScope, all []FleetNode, indexByID map[s
 	return nil
 }
 
-// loadReport reads and decodes one kind of report of a node's agent, and puts it into the cache.
-func (f *FleetReader) loadReport(r db.Querier, node, kind string) error {
-	reported := &f.cacheFor(node).reported
+// A reportDecoder decodes the reports of many nodes, and lets them share the lists that are equal.
+type reportDecoder struct {
+	lines sharedLists[resource.Line]
+	owned sharedLists[planner.Owned]
+}
+
+// load reads one kind of report of a node's agent into reported.
+func (d reportDecoder) load(r db.Querier, node, kind string, reported *ReportedState) (err error) {
 	if kind == NewestReportSlot {
-		stored, err := FindReportOutline(r, node)
-		// Cloning frees the slice's spare capacity, which adds up in a cache with a report for every node.
-		stored.Report.Lines = slices.Clone(stored.Report.Lines)
+		stored, err := findSharedOutline(r, node, d.lines)
 		reported.Report = new(stored.Report)
 		reported.noteReceived(stored.ReportedAt)
 		return err
 	}
 	document, reportedAt := "", int64(0)
-	if _, err := r.Get(store.MirrorQuery, []any{node, kind}, &reportedAt, new([]byte), &document); err != nil {
+	if _, err := r.Get(mirrorOutlineQuery, []any{node, kind}, &reportedAt, &document); err != nil {
 		return err
 	}
 	reported.noteReceived(db.FromMicros(reportedAt))
 	switch kind {
 	case store.OwnedMirror:
-		owned := make([]planner.Owned, 0, len(reported.Owned)) // the number of resources rarely changes
-		err := json.Unmarshal(ReadOnlyBytes(document), &owned)
-		reported.Owned = owned
-		if cap(owned) > len(owned) {
-			reported.Owned = slices.Clone(owned) // frees the spare capacity
-		}
+		reported.Owned, err = d.owned.decode(ReadOnlyBytes(document))
 		return err
 	case store.SoftwareMirror:
 		reported.Software = new(api.SoftwareSummary)

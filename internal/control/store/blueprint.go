@@ -55,47 +55,69 @@ func (s *Store) FindTargetBlueprint(r db.Querier) (target api.BlueprintTarget, b
 		return target, nil, nil
 	}
 	cached := s.CachedTarget.Load()
-	if b, err = findDocument(r, target.Number, target.ID, cached); err != nil {
+	if cached != nil && cached.ID == target.ID {
+		return target, cached, nil
+	}
+	chain, err := findChain(r, target.Number, cached)
+	if err != nil {
 		return target, nil, err
 	}
-	if b != cached {
-		s.CachedTarget.Store(b)
+
+	// After a restart, many requests need the blueprint at once, and only the first of them decodes it.
+	// The lock does not cover the query, so that its holder never waits for the database.
+	s.decodingTarget.Lock()
+	defer s.decodingTarget.Unlock()
+	if latest := s.CachedTarget.Load(); latest != nil && latest.ID == target.ID {
+		return target, latest, nil
 	}
+	if b, err = chain.rebuild(target.ID, cached); err != nil {
+		return target, nil, err
+	}
+	s.CachedTarget.Store(b)
 	return target, b, nil
 }
 
-// findDocument returns the blueprint with this number and ID, which it rebuilds from stored deltas.
-// knownBlueprint is a blueprint that the caller already has, or nil. If it is an ancestor of the
-// requested blueprint, the deltas that precede it are not read.
-func findDocument(r db.Querier, number int64, id string, knownBlueprint *api.Blueprint) (*api.Blueprint, error) {
-	b := cmp.Or(knownBlueprint, new(api.Blueprint))
-	if b.ID == id {
-		return b, nil
+// A storedBlueprint is the compressed document in a row of the table blueprints.
+type storedBlueprint struct {
+	Whole    bool // otherwise Document is a delta
+	Document []byte
+}
+
+// A blueprintChain lists the documents from which a blueprint is rebuilt, oldest first.
+type blueprintChain []storedBlueprint
+
+// findChain returns the chain of the blueprint with this number. known is a blueprint that the caller
+// already has, or nil. If it is an ancestor of the requested blueprint, the chain begins after it.
+func findChain(r db.Querier, number int64, known *api.Blueprint) (blueprintChain, error) {
+	return db.Select[storedBlueprint](r, blueprintChainQuery, number, cmp.Or(known, new(api.Blueprint)).ID)
+}
+
+// rebuild returns the blueprint at the end of the chain, which must have the given ID. known is the
+// argument that findChain got.
+func (chain blueprintChain) rebuild(id string, known *api.Blueprint) (b *api.Blueprint, err error) {
+	b = cmp.Or(known, new(api.Blueprint))
+	for _, stored := range chain {
+		if b, err = stored.applyTo(b); err != nil {
+			return nil, fmt.Errorf("blueprint %s: %w", id, err)
+		}
 	}
-	err := r.Each(blueprintChainQuery, []any{number, b.ID}, func(scan db.Scan) (err error) {
-		var whole bool
-		var document []byte
-		if err := scan(&whole, &document); err != nil {
-			return err
-		}
-		if whole {
-			b = new(api.Blueprint)
-			return DecodeCompressed(document, b)
-		}
-		var delta blueprint.Delta
-		if err := DecodeCompressed(document, &delta); err != nil {
-			return err
-		}
-		b, err = delta.Apply(b)
-		return err
-	})
-	if err != nil {
-		return nil, fmt.Errorf("blueprint %s: %w", id, err)
-	}
-	if b.ID != id { // unless r is a snapshot, the blueprint may just have been pruned
+	if b.ID != id { // unless the chain was read in a snapshot, the blueprint may just have been pruned
 		return nil, api.Problemf(api.CodeNotFound, "blueprint %s is no longer stored", id)
 	}
 	return b, nil
+}
+
+// applyTo returns the stored blueprint, given its parent.
+func (s storedBlueprint) applyTo(parent *api.Blueprint) (*api.Blueprint, error) {
+	if s.Whole {
+		b := new(api.Blueprint)
+		return b, DecodeCompressed(s.Document, b)
+	}
+	var delta blueprint.Delta
+	if err := DecodeCompressed(s.Document, &delta); err != nil {
+		return nil, err
+	}
+	return delta.Apply(parent)
 }
 
 // FindBlueprint returns the blueprint with the given ID or number, or the current one
@@ -126,7 +148,16 @@ func (s *Store) FindBlueprint(r db.Querier, ref string) (d api.BlueprintDetail, 
 	if err := DecodeCompressed(report, &d.Report); err != nil {
 		return d, err
 	}
-	b, err := findDocument(r, d.Number, d.ID, s.CachedTarget.Load())
+	cached := s.CachedTarget.Load()
+	if cached != nil && cached.ID == d.ID {
+		d.Blueprint = *cached
+		return d, nil
+	}
+	chain, err := findChain(r, d.Number, cached)
+	if err != nil {
+		return d, err
+	}
+	b, err := chain.rebuild(d.ID, cached)
 	if err != nil {
 		return d, err
 	}

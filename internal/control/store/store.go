@@ -83,7 +83,8 @@ type Store struct {
 
 	Seen LastSeenBuffer
 	// CachedTarget caches the most recent target blueprint.
-	CachedTarget atomic.Pointer[api.Blueprint]
+	CachedTarget   atomic.Pointer[api.Blueprint]
+	decodingTarget sync.Mutex
 }
 
 // Open opens the store, creating and migrating it as needed.

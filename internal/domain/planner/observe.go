@@ -39,17 +39,17 @@ type Observed struct {
 }
 
 // Owned is the part of a resource.Owned that the planner reads, and decodes from the same JSON.
-// The control plane keeps one in memory for every resource of every node.
+// The control plane stores this part a second time, so a new field is zero until a node reports again.
 type Owned struct {
 	Ref      RefKey `json:"ref"`
-	Local    bool   `json:"local"`
-	Pending  bool   `json:"begun"`
-	Conflict bool   `json:"conflict"`
-	Stopped  bool   `json:"stopped"`
+	Local    bool   `json:"local,omitzero"`
+	Pending  bool   `json:"begun,omitzero"`
+	Conflict bool   `json:"conflict,omitzero"`
+	Stopped  bool   `json:"stopped,omitzero"`
 	Applied  struct {
 		ID       string `json:"id"`       // resource.FieldID
 		Identity string `json:"identity"` // resource.FieldIdentity
-	} `json:"applied"`
+	} `json:"applied,omitzero"`
 }
 
 // A RefKey represents a resource.Ref of any length in at most maxRefKey bytes. It is the Ref itself

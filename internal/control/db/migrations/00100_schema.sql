@@ -990,6 +990,7 @@ CREATE TABLE node_reports (
     finished_at bigint NOT NULL, -- by the node's clock
     reported_at bigint NOT NULL, -- by the control plane's clock
     digest      bytea NOT NULL,  -- of its content, without the times
+    outline     text NOT NULL DEFAULT '', -- the part of the document that planning reads, or empty
     document    text NOT NULL,
     PRIMARY KEY (node_id, slot)
 );
@@ -1000,6 +1001,7 @@ CREATE TABLE node_mirrors (
     kind        text NOT NULL CHECK (kind IN ('owned', 'profile', 'software', 'health', 'services', 'services_before')),
     reported_at bigint NOT NULL,
     digest      bytea NOT NULL,
+    outline     text NOT NULL DEFAULT '', -- the part of the document that planning reads, or empty
     document    text NOT NULL,
     PRIMARY KEY (node_id, kind)
 );
