@@ -83,12 +83,15 @@ func (op Operations) LinkReport(ctx context.Context, r resource.Report) (err err
 		if prev.IsLate(r, t.Now) {
 			return prev.SupersededError(r, t.Now)
 		}
-		slots := []string{planning.NewestReportSlot}
-		if r.Outcome != resource.OutcomeOK {
-			slots = append(slots, notableReportSlot)
+		put := func(slot, outline string) error {
+			_, err := t.Exec(putReportQuery, op.by.NodeID, slot, r.Generation, r.Finished, t.Now, digest, document, outline)
+			return err
 		}
-		for _, slot := range slots {
-			if _, err := t.Exec(putReportQuery, op.by.NodeID, slot, r.Generation, r.Finished, t.Now, digest, document, outline); err != nil {
+		if err := put(planning.NewestReportSlot, outline); err != nil {
+			return err
+		}
+		if r.Outcome != resource.OutcomeOK {
+			if err := put(notableReportSlot, ""); err != nil { // planning never reads this row
 				return err
 			}
 		}
