@@ -30,9 +30,6 @@ type LinkService interface {
 	// LinkNext waits for a new declaration or command. The control plane chooses the timeout, up
 	// to MaxLinkWait.
 	LinkNext(ctx context.Context, p LinkPoll) (LinkResponse, error)
-	// LinkStored returns the digests of the documents that the agent has uploaded earlier and the
-	// control plane has stored, so that the agent can skip uploading unchanged documents.
-	LinkStored(ctx context.Context, q StoredQuery) (StoredDocuments, error)
 	// LinkReport submits the result of applying a declaration. A late or duplicate
 	// report is not an error.
 	LinkReport(ctx context.Context, r resource.Report) error
@@ -97,12 +94,7 @@ var (
 	OpLinkNext = &Operation{
 		Route: "POST /v1/link/next", Actions: []Action{ActLink},
 		ID: "link-next", Summary: "Wait for a new declaration or command",
-		LongPoll: true, Lenient: true, Custom: true, Limits: Limits{Body: SmallBodyLimit, Stores: storesNewest},
-	}
-	OpLinkStored = &Operation{
-		Route: "POST /v1/link/stored", Actions: []Action{ActLink},
-		ID: "link-stored", Summary: "Get the digests of the node's stored documents",
-		Lenient: true, Limits: Limits{Body: SmallBodyLimit, Queue: NodeQueue, Stores: storesNothing},
+		LongPoll: true, Lenient: true, Custom: true, Limits: Limits{Body: MediumBodyLimit, Stores: storesNewest},
 	}
 	// Limits.Objects of OpLinkReport is so high that a real agent's report would exceed
 	// Limits.Values first.
@@ -278,6 +270,9 @@ type LinkPoll struct {
 	// Shared describes the agent's copies of the DNS zone and of the overlay network's peer
 	// list, and acknowledges the versions that the node has loaded. It is empty in a Busy poll.
 	Shared SharedCopies `json:"shared,omitzero"`
+	// Skipped describes the uploads that the agent has left out because the control plane probably has
+	// them. If it lacks any, it answers at once with LinkResponse.Missing, and ignores the rest of the poll.
+	Skipped *SkippedUploads `json:"skipped,omitempty"`
 	// Load is the machine's current load, or nil if the agent could not measure it.
 	Load *Load `json:"load,omitempty"`
 	// Time is the reading of the machine's clock.
@@ -295,6 +290,10 @@ func (p LinkPoll) CheckCapability() error {
 
 // A LinkResponse answers an agent's poll. It carries the node's pending updates and work, if any.
 type LinkResponse struct {
+	// Missing lists the documents in LinkPoll.Skipped that the control plane lacks. If there are any, all
+	// other fields are empty. The agent must upload those documents, and then poll again.
+	Missing []Document `json:"missing,omitempty"`
+
 	Generation int64 `json:"generation"` // newest generation; 0 if there is no declaration
 	// Declaration is set if it is newer than the agent's.
 	Declaration *resource.Declaration `json:"declaration,omitempty"`

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
+	"slices"
 	"time"
 
 	"muster.internal/api/resource"
@@ -23,20 +24,21 @@ const (
 	RefreshDocument  Document = "refresh"  // RefreshRequest
 	SoftwareDocument Document = "software" // SoftwareSummary
 	ServicesDocument Document = "services" // Services
+	HardwareDocument Document = "hardware" // Hardware
 )
 
-// A StoredQuery is an agent's question which of its uploads the control plane has stored.
-type StoredQuery struct {
-	// Starting is set on the first query after an agent has started. The control plane then records
-	// that the machine was seen, as it does for a RefreshRequest.
+// SkippedUploads describes the documents that an agent assumes the control plane to have. It lets a node
+// that returns without changes get by with one request, its poll.
+type SkippedUploads struct {
+	// Digests has the DocumentDigest of each document. The control plane compares it with that of the
+	// content that it has stored, so a document that it altered on arrival counts as missing.
+	Digests map[Document]string `json:"digests"`
+	// Health is the content of the HealthDocument. An agent that has just started sends it along,
+	// because PlacementHealth.Since begins anew with each start, so that the digest cannot match.
+	Health []PlacementHealth `json:"health,omitempty"`
+	// Starting is set until the control plane has answered a poll of this agent process. The control
+	// plane then records that the machine was seen, as it does for a RefreshRequest.
 	Starting bool `json:"starting,omitempty"`
-}
-
-// StoredDocuments holds a digest of each upload that the control plane has stored from a node's agent.
-// The digests are computed from the stored content. If the control plane altered an upload on arrival,
-// the digest therefore does not match what the agent sent.
-type StoredDocuments struct {
-	Digests map[Document]string `json:"digests,omitempty"` // as from DocumentDigest
 }
 
 // DocumentDigest returns the kind of a document and its SHA-256 digest, in hexadecimal. Both are
@@ -59,6 +61,8 @@ func DocumentDigest(v any) (kind Document, digest string) {
 		kind = SoftwareDocument
 	case Services:
 		kind = ServicesDocument
+	case Hardware:
+		kind, v = HardwareDocument, withoutReadings(d)
 	case RefreshRequest:
 		// The digest leaves out the disks, because the control plane normalizes them before storing
 		// them. Sysinfo describes the disks too, so a change is still noticed.
@@ -73,6 +77,24 @@ func DocumentDigest(v any) (kind Document, digest string) {
 	}
 	sum := sha256.Sum256(text)
 	return kind, hex.EncodeToString(sum[:])
+}
+
+// withoutReadings returns h without what an agent learns only some time after its start: the switch
+// ports, and those results of disks' health checks that show no fault.
+func withoutReadings(h Hardware) Hardware {
+	h.NICs = slices.Clone(h.NICs)
+	for i := range h.NICs {
+		h.NICs[i].Neighbor = nil
+	}
+	var faults []DiskVerdict
+	for _, v := range h.DiskVerdicts {
+		if v.Condition == DiskWarning || v.Condition == DiskFailing || v.FileSystemErrors != "" {
+			v.AgeSeconds = 0
+			faults = append(faults, v)
+		}
+	}
+	h.DiskVerdicts = faults
+	return h
 }
 
 // nonNil returns an empty list in place of nil, so that both have the same JSON encoding.

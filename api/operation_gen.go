@@ -132,7 +132,6 @@ func Operations() []*Operation {
 		OpLinkCertificate,
 		OpLinkModuleCertificate,
 		OpLinkNext,
-		OpLinkStored,
 		OpLinkReport,
 		OpLinkProfile,
 		OpLinkHardware,

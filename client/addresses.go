@@ -27,6 +27,9 @@ type Addresses struct {
 	OnFailover func(Failover)
 	// Proxy, unless it is nil, replaces http.ProxyFromEnvironment. Set it before creating a Client.
 	Proxy func(*http.Request) (*url.URL, error)
+	// Transport, unless it is nil, replaces the network, as in a simulation. It returns the transport of a
+	// client with the given Trust, and is responsible for verifying the server. Set it before creating a Client.
+	Transport func(Trust) http.RoundTripper
 
 	proxyRoots *x509.CertPool // replaces the system's CAs in tests
 

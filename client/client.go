@@ -78,6 +78,23 @@ func New(rawURL, token string, t Trust) (*Client, error) {
 
 // NewWithAddresses is like New, for addresses that are saved or shared with other clients.
 func NewWithAddresses(addresses *Addresses, token string, t Trust) (*Client, error) {
+	transport, err := addresses.newTransport(t)
+	if err != nil {
+		return nil, err
+	}
+	c := NewWithTransport("", token, transport)
+	c.addresses = addresses
+	c.hasCertificate = t.Pair != nil
+	c.tracesConnections = addresses.Transport == nil
+	c.learnsAddresses = len(t.CA) > 0 || t.Fingerprint != ""
+	return c, nil
+}
+
+// newTransport returns the transport of a client that verifies these addresses according to t.
+func (a *Addresses) newTransport(t Trust) (http.RoundTripper, error) {
+	if a.Transport != nil {
+		return a.Transport(t), nil
+	}
 	conf, err := t.tlsConfig()
 	if err != nil {
 		return nil, err
@@ -97,18 +114,13 @@ func NewWithAddresses(addresses *Addresses, token string, t Trust) (*Client, err
 		// which later requests would otherwise keep using.
 		HTTP2: &http.HTTP2Config{SendPingTimeout: 20 * time.Second, PingTimeout: 15 * time.Second},
 	}
-	if addresses.Proxy != nil {
-		transport.Proxy = addresses.Proxy
-	} else if err := checkProxyEnvironment(addresses.configured); err != nil {
+	if a.Proxy != nil {
+		transport.Proxy = a.Proxy
+	} else if err := checkProxyEnvironment(a.configured); err != nil {
 		return nil, err
 	}
-	separateProxyTLS(transport, addresses.proxyRoots)
-	c := NewWithTransport("", token, t.follow(transport))
-	c.addresses = addresses
-	c.hasCertificate = t.Pair != nil
-	c.tracesConnections = true
-	c.learnsAddresses = len(t.CA) > 0 || t.Fingerprint != ""
-	return c, nil
+	separateProxyTLS(transport, a.proxyRoots)
+	return t.follow(transport), nil
 }
 
 // NewWithTransport is like New, but sends requests through transport, which is responsible

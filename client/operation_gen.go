@@ -712,12 +712,6 @@ func (c *Client) LinkModuleCertificate(ctx context.Context, r api.ModuleCertific
 	return fetch[api.ModuleCertificate](ctx, c, k)
 }
 
-// LinkStored implements [api.LinkService].
-func (c *Client) LinkStored(ctx context.Context, q api.StoredQuery) (api.StoredDocuments, error) {
-	k := newCall(api.OpLinkStored).withBody(q)
-	return fetch[api.StoredDocuments](ctx, c, k)
-}
-
 // LinkReport implements [api.LinkService].
 func (c *Client) LinkReport(ctx context.Context, r resource.Report) error {
 	k := newCall(api.OpLinkReport).withBody(r)

@@ -12,7 +12,8 @@ import (
 
 // A Checkpoint keeps the newest checkpoint, a signed position in the control plane's audit log, that
 // an agent or booter has received. Sending it back lets the control plane notice that its database
-// has lost entries, as after a restore. A Checkpoint is safe for concurrent use.
+// has lost entries, as after a restore. A Checkpoint is safe for concurrent use. The zero value has no
+// file, and keeps the checkpoint only in memory.
 type Checkpoint struct {
 	path string
 
@@ -68,7 +69,7 @@ func (c *Checkpoint) Save() error {
 
 // save writes the checkpoint to its file if it has changed. The caller holds c.mu.
 func (c *Checkpoint) save() error {
-	if c.signed == c.saved {
+	if c.signed == c.saved || c.path == "" {
 		return nil
 	}
 	c.savedAt = time.Now()

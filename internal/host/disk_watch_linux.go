@@ -45,16 +45,17 @@ func (w *diskWatcher) pollIfDue(sinceBoot time.Duration) {
 	}
 }
 
-// start watches the disks in the background until ctx is done, and calls wake after each change. dirs are
-// the directories whose entries appear and disappear with devices.
-func (w *diskWatcher) start(ctx context.Context, m *hardware.System, wake func(), dirs ...string) {
+// start watches the disks in the background until ctx is done, and calls wake after each change of
+// the disks, and onVerdict for new results of health checks. dirs are the directories whose entries appear
+// and disappear with devices.
+func (w *diskWatcher) start(ctx context.Context, m *hardware.System, wake, onVerdict func(), dirs ...string) {
 	events := make(chan struct{}, 1)
 	hardware.WatchDevices(ctx, events, dirs...)
 	w.requests = make(chan struct{}, 1)
 	w.polls = make(chan struct{}, 1)
 	w.checker = m.NewDiskChecker(func() {
 		if !w.newVerdict.Swap(true) {
-			wake()
+			onVerdict()
 		}
 	})
 	disks, last := m.StorageState()
@@ -100,7 +101,7 @@ func (l *link) startScrubber() (stop func()) {
 		Now:       time.Now,
 		Changed: func() {
 			l.disks.changed.Store(true)
-			notify(l.monitor.updates)
+			l.monitor.updates.Wake()
 		},
 	}
 	return runInBackground(l.ctx, l.scrubber.Run)
@@ -132,22 +133,14 @@ func (l *link) describeScrubs(profile *inventory.Profile) {
 	}
 }
 
-// verdicts returns the latest result of each disk's health check, and a digest of the results that ignores
-// their ages. canExpire reports whether any result is other than unknown or pending. Such a result expires
-// in the control plane, so the agent must send it again periodically, even if it is unchanged.
-func (w *diskWatcher) verdicts(disks []api.HardwareDisk) (all []api.DiskVerdict, d digest, canExpire bool) {
-	var withoutAges []api.DiskVerdict
+// verdicts returns the latest result of each disk's health check.
+func (w *diskWatcher) verdicts(disks []api.HardwareDisk) (all []api.DiskVerdict) {
 	for _, disk := range disks {
 		v := w.checker.Verdict(disk.Disk)
 		for _, fileSystem := range w.fileSystems {
 			v.FileSystemErrors += fileSystem.ErrorsOn(disk.Disk).String()
 		}
 		all = append(all, v)
-		if v.Condition != api.DiskUnknown && v.Condition != api.DiskPending {
-			canExpire = true
-		}
-		v.AgeSeconds = 0
-		withoutAges = append(withoutAges, v)
 	}
-	return all, digestOf(withoutAges), canExpire
+	return all
 }

@@ -2,31 +2,23 @@ package host
 
 import (
 	"context"
-	"crypto/rand"
-	"crypto/tls"
-	"encoding/base64"
 	"encoding/hex"
-	"errors"
 	"flag"
 	"fmt"
 	"io"
 	"os"
 	"strings"
-	"time"
 
 	"golang.org/x/term"
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/host/nodeclient"
 	"muster.internal/internal/host/state"
 	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/proto/textfile"
-)
-
-const (
-	enrollAttempts   = 5               // attempts to redeem a token when the response is lost
-	enrollRetryDelay = 2 * time.Second // delay between attempts
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // enrollCommand implements "muster-host enroll". It enrolls this machine with an
@@ -149,18 +141,10 @@ func (e *env) redeemToken(ctx context.Context, t enrolltoken.Token, ca []byte, d
 		return err
 	}
 
-	nonce := make([]byte, 16)
-	rand.Read(nonce)
-	request := api.EnrollRequest{
-		TokenID:    t.ID,
-		Secret:     base64.RawURLEncoding.EncodeToString(t.Secret),
-		Nonce:      hex.EncodeToString(nonce),
-		ServerUUID: facts.UUID,
-		Hostname:   facts.Hostname,
-		AdminIP:    facts.AdminIP,
-		Sysinfo:    info,
-	}
-	reply, err := enroller.enrollWithRetry(request)
+	_, reply, err := nodeclient.Enrollment{
+		Token: t, CA: ca, API: remote, Sleep: ctxtime.Sleep, Log: enroller.Log,
+		Machine: api.EnrollRequest{ServerUUID: facts.UUID, Hostname: facts.Hostname, AdminIP: facts.AdminIP, Sysinfo: info},
+	}.Redeem(ctx)
 	if err != nil {
 		return enrollmentError(err)
 	}
@@ -174,25 +158,4 @@ func (e *env) redeemToken(ctx context.Context, t enrolltoken.Token, ca []byte, d
 	}
 	e.logf("the node receives declarations while muster-host run is running; the package's service starts it")
 	return nil
-}
-
-// enrollWithRetry sends an enrollment request, and repeats it after a server error or a lost response.
-// The request keeps its nonce, so the control plane recognizes the retry and issues a new key.
-func (d *enrollClient) enrollWithRetry(q api.EnrollRequest) (api.EnrollReply, error) {
-	for attempt := 1; ; attempt++ {
-		reply, err := d.remote.Enroll(d.ctx, q)
-		if err == nil {
-			return reply, nil
-		}
-		problem, isProblem := errors.AsType[*api.Problem](err)
-		rejected := isProblem && problem.Status < 500
-		_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
-		if rejected || untrusted || attempt == enrollAttempts {
-			return reply, err
-		}
-		d.e.logf("no response, retrying: %v", err)
-		if err := d.Pause(enrollRetryDelay); err != nil {
-			return reply, err
-		}
-	}
 }

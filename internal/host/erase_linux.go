@@ -42,23 +42,9 @@ func (m erasingMachine) SendInventory(ctx context.Context) {
 	case <-ctx.Done():
 		return
 	}
-	notify(m.l.monitor.updates) // interrupts the main loop's long poll
+	m.l.monitor.updates.Wake() // interrupts the main loop's long poll
 	select {
 	case <-sent:
 	case <-ctx.Done():
 	}
-}
-
-// Describe sends the hardware inventory to the control plane if it is due, or if an erasure has changed a
-// disk. It then reports any changes to the machine's packages.
-func (l *link) Describe() error {
-	for len(l.inventoryRequests) > 0 {
-		sent := <-l.inventoryRequests
-		defer close(sent) // tells the waiting erasure to go on
-		l.reporting.makeInventoryDue()
-	}
-	if err := l.describeIfDue(); err != nil {
-		return err
-	}
-	return l.sendSoftware()
 }

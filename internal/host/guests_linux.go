@@ -65,7 +65,7 @@ func (m *monitor) watchGuests(ctx context.Context, changed <-chan struct{}) {
 		case <-ctx.Done():
 			return
 		}
-		notify(m.updates)
+		m.updates.Wake()
 		var states []resource.GuestState
 		for _, t := range m.targets() {
 			if s := m.guestStatus(t); s != nil {
@@ -120,9 +120,9 @@ func (l *link) describeHypervisor() *resource.Hypervisor {
 	h, err := vm.Hypervisor()
 	if err != nil {
 		l.Log("cannot describe this machine's hypervisor: " + err.Error())
-		return l.reporting.hypervisor
+		return l.inventory.hypervisor
 	}
-	l.reporting.hypervisor = h
+	l.inventory.hypervisor = h
 	return h
 }
 

@@ -20,6 +20,7 @@ import (
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/driver"
 	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/nodeclient"
 	"muster.internal/internal/host/vm"
 )
 
@@ -37,8 +38,8 @@ type monitor struct {
 	runCommand   commandFunc
 	tasks        *taskRunner
 	warnings     *warningRunner
-	updates      chan struct{} // wakes the main loop: there is something to report, or a reason to reconcile
-	reconfigured chan struct{} // signals a new declaration
+	updates      nodeclient.Waker // wakes the main loop: there is something to report, or a reason to reconcile
+	reconfigured chan struct{}    // signals a new declaration
 
 	guests *vm.Host // nil in some tests
 
@@ -54,7 +55,7 @@ type monitor struct {
 }
 
 func newMonitor(boot string, diskPresence func([]resource.DataDisk) string) *monitor {
-	m := &monitor{boot: boot, diskPresence: diskPresence, updates: make(chan struct{}, 1), reconfigured: make(chan struct{}, 1)}
+	m := &monitor{boot: boot, diskPresence: diskPresence, reconfigured: make(chan struct{}, 1)}
 	m.tasks = &taskRunner{monitor: m, wake: make(chan struct{}, 1), kill: map[*agent.Task]context.CancelFunc{}}
 	m.warnings = &warningRunner{monitor: m, wake: make(chan struct{}, 1)}
 	return m
@@ -171,7 +172,7 @@ func (m *monitor) probe(ctx context.Context, targets func() []agent.Target) {
 		if m.countHealthySupervised() < healthyBefore {
 			m.trigger = agent.TriggerContainer
 		}
-		notify(m.updates)
+		m.updates.Wake()
 	}
 	m.recordDiskPresence(presence)
 }
@@ -182,7 +183,7 @@ func (m *monitor) recordDiskPresence(presence string) {
 	if presence != m.presence {
 		m.presence = presence
 		m.trigger = agent.TriggerDisk
-		notify(m.updates)
+		m.updates.Wake()
 	}
 }
 
@@ -215,7 +216,7 @@ func (m *monitor) requestApplyFor(trigger string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.trigger = trigger
-	notify(m.updates)
+	m.updates.Wake()
 }
 
 func (m *monitor) takeTrigger() (trigger string) {
@@ -233,10 +234,7 @@ func (m *monitor) health() ([]api.PlacementHealth, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.trigger == "" {
-		select {
-		case <-m.updates:
-		default:
-		}
+		m.updates.Take()
 	}
 	return m.tracker.Health()
 }
@@ -257,13 +255,6 @@ func (m *monitor) runHealthCommands(ctx context.Context, checks []agent.Target, 
 		})
 	}
 	all.Wait()
-}
-
-// generation returns the generation of the declaration that is monitored.
-func (m *monitor) generation() int64 {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.tracker.Generation()
 }
 
 // probeAll probes every target once. Each result combines the target's network health check, whether its

@@ -5,11 +5,9 @@ import (
 	"context"
 	"errors"
 	"io/fs"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"runtime/debug"
-	"slices"
 	"strings"
 	"time"
 
@@ -17,9 +15,11 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/client"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/driver/packages"
+	"muster.internal/internal/host/nodeclient"
 	"muster.internal/internal/host/state"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sys/ctxtime"
@@ -29,25 +29,14 @@ import (
 // isSupervised says that a service manager restarts the agent when it exits, which lets the agent update
 // itself. runNode returns when ctx ends, or with one of the errors of agent.Run.
 func runNode(ctx context.Context, e *env, dir string, c setup.Credential, isSupervised bool) error {
-	checkpoint := credential.LoadCheckpoint(dir)
-	ctx, stop := context.WithCancel(api.WithCheckpoint(ctx, checkpoint.Get))
+	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	l := &link{
-		credentials: credentials{credential: c},
-		ctx:         ctx,
-		stop:        stop,
-		e:           e,
-		dir:         dir,
-		restart:     e.linuxMachine().Restart,
-		powerOff:    e.linuxMachine().PowerOff,
-		checkpoint:  checkpoint,
-	}
+	l := &link{ctx: ctx, stop: stop, e: e, dir: dir, apiKey: c.APIKey, attempt: c.Attempt}
 	if err := l.acquireRunLock(); err != nil {
 		return err
 	}
 	defer func() { l.releaseRunLock() }() // read the field late, because moveState may replace it
-	var err error
-	l.keyClient, err = l.newClient(c.APIKey, l.trust())
+	addresses, err := e.learnAddresses(dir, c)
 	if err != nil {
 		return err
 	}
@@ -60,21 +49,20 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, isSupe
 			return err
 		}
 	}
-	if l.identity, err = loadOrCreateIdentity(dir); err != nil {
-		return err
-	}
-	stopSubsystems := l.startSubsystems()
-	defer stopSubsystems()
-	if next, err := credential.Load(nextCredentialFile(dir)); err == nil {
-		l.nextCredential = &next
-	} else if !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
 	if l.image != "" {
 		// If this is the trial boot of a new image, prove early that it can reach the control plane.
-		go l.contactDuringTrial(l.keyClient)
+		remote, err := client.NewWithAddresses(addresses, c.APIKey, client.Trust{CA: []byte(c.CA)})
+		if err != nil {
+			return err
+		}
+		go l.contactDuringTrial(remote)
 	}
-	err = agent.Run(l)
+	subsystems := l.startSubsystems()
+	err = nodeclient.Run(ctx, nodeclient.Config{
+		Addresses: addresses, Clock: l.clock(), Store: l, Machine: l, Log: l.Log,
+		Waker: &l.monitor.updates, Subsystems: subsystems, Logs: l.logs,
+		Checkpoint: credential.LoadCheckpoint(dir), Standing: &e.standing, Contact: &l.contact,
+	})
 	return cmp.Or(l.fatalErr, err)
 }
 
@@ -98,12 +86,13 @@ func bootID() (string, error) {
 	return strings.TrimSpace(string(b)), err
 }
 
-// A link connects the agent's main loop to the real machine and control plane. It
-// implements agent.Link with the state directory, the Linux drivers and the API client.
+// A link connects the node's client to the real machine. It implements nodeclient.Store with the state
+// directory, and nodeclient.Machine with the Linux drivers.
 type link struct {
-	credentials
 	subsystems
-	reporting reporting
+	inventory inventoryState
+	services  serviceWatch
+	contact   nodeclient.Contact
 
 	ctx            context.Context
 	stop           func() // cancels ctx
@@ -116,18 +105,16 @@ type link struct {
 	image string // the image that muster booted this machine from, as NAME@DIGEST, or ""
 	// program is the executable as it was at startup. It is nil unless a supervisor
 	// restarts the agent.
-	program  fs.FileInfo
-	restart  func() error // reboots the machine
-	powerOff func() error
+	program fs.FileInfo
 
-	ledgerWasIntact   bool                         // the ledger of owned resources was intact after the last apply
-	shared            map[string]api.SharedVersion // versions of the DNS zone and the overlay's peer list on disk; set by Load
-	checkpoint        *credential.Checkpoint
-	lastPollSucceeded bool
-	loggedRefusal     string // type of the last logged error with which a recovering control plane refused a poll
+	apiKey  string // the agent key in the credential file, unless the machine was re-enrolled
+	attempt int64  // number of the setup attempt that created the credential
+	nodeID  string // the ID in the node's certificate
+
+	ledgerWasIntact bool                         // the ledger of owned resources was intact after the last apply
+	ledgerWritten   time.Time                    // modification time of the ledger's files when OwnedChanged last returned true
+	shared          map[string]api.SharedVersion // versions of the DNS zone and the overlay's peer list on disk; set by Load
 }
-
-func (l *link) Moment() agent.Moment { return momentOf(l.boot) }
 
 // momentOf returns the current time, in the boot with the given ID.
 func momentOf(boot string) agent.Moment {
@@ -143,7 +130,6 @@ func uptime() time.Duration {
 	return time.Duration(t.Nano())
 }
 
-func (l *link) Rand() float64                 { return rand.Float64() }
 func (l *link) TakeTrigger() (trigger string) { return l.monitor.takeTrigger() }
 
 // credentialCheckInterval is how often a sleeping agent checks for a new credential. An
@@ -151,20 +137,26 @@ func (l *link) TakeTrigger() (trigger string) { return l.monitor.takeTrigger() }
 // re-enrolled.
 const credentialCheckInterval = 5 * time.Second
 
-func (l *link) Pause(d time.Duration) error {
-	for ; d > 0; d -= credentialCheckInterval {
-		select {
-		case <-time.After(min(d, credentialCheckInterval)):
-		case <-l.monitor.updates:
-			return nil
-		case <-l.ctx.Done():
-			return l.ctx.Err()
+// A linkClock is the machine's clock. Its long sleeps end early if the machine is re-enrolled.
+type linkClock struct {
+	nodeclient.SystemClock
+	isReplaced func() bool
+}
+
+func (l *link) clock() linkClock {
+	return linkClock{nodeclient.SystemClock{Boot: l.boot, Uptime: uptime}, l.IsReplaced}
+}
+
+func (c linkClock) Sleep(ctx context.Context, d time.Duration) error {
+	for ; d > credentialCheckInterval; d -= credentialCheckInterval {
+		if err := ctxtime.Sleep(ctx, credentialCheckInterval); err != nil {
+			return err
 		}
-		if l.credentialReplaced() {
+		if c.isReplaced() {
 			return agent.ErrReplaced
 		}
 	}
-	return nil
+	return ctxtime.Sleep(ctx, d)
 }
 
 // Log prints a message, unless the agent is shutting down and failures are expected.
@@ -198,7 +190,7 @@ func (l *link) withLock(do func(*state.Dir) error) error {
 		return err
 	}
 	defer d.Close()
-	if l.credentialReplaced() {
+	if l.IsReplaced() {
 		l.fatalErr = agent.ErrReplaced
 		l.stop()
 		return l.fatalErr
@@ -220,13 +212,7 @@ func (l *link) Load() (h agent.PersistedState, err error) {
 		l.e.logf("the saved declaration is damaged; requesting it again: %v", err)
 		return agent.PersistedState{}, nil
 	}
-	if err != nil {
-		return h, err
-	}
-	// Erasures and patches must respect the declared disks and packages even if no apply succeeds.
-	l.erasures.SetDeclaration(h.Declaration)
-	l.patches.SetDeclaration(h.Declaration)
-	return h, nil
+	return h, err
 }
 
 func (l *link) Save(h agent.PersistedState) error {
@@ -258,26 +244,8 @@ func (l *link) LedgerLost() (lost bool, err error) {
 	return lost, err
 }
 
-// Apply makes the machine match d, and sends keepalives and health changes to the control plane while it
-// works. It then passes d on to the subsystems that monitor the declared resources.
+// Apply makes the machine match d.
 func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
-	// Drop the connection to the control plane after a network change, or a change that must be confirmed by
-	// reaching the control plane. A firewall may block only new connections, so an existing one proves nothing.
-	defer func() {
-		touchedNetwork := func(line resource.Line) bool {
-			return line.Ref == resource.NetworkRef && line.Outcome != resource.OutcomeOK
-		}
-		if d.Confirm != "" || slices.ContainsFunc(r.Lines, touchedNetwork) {
-			l.disconnect()
-		}
-	}()
-	l.logs.SetDeclaration(d)
-	l.erasures.SetDeclaration(d)
-	stopKeepalives := l.sendKeepalives(api.LinkBusyInterval, d.Generation)
-	defer stopKeepalives()
-	stopHealthReports := l.sendVerdicts(busyHealthInterval)
-	endApply := l.patches.BeginApply(d)
-	defer func() { endApply(r, err) }()
 	defer debug.FreeOSMemory() // the next apply is minutes away
 	liftMemoryLimit := limitMemory(d)
 	defer liftMemoryLimit()
@@ -287,9 +255,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 		defer l.clearEFIPartitions()
 	}
 
-	dataDisks := l.e.linuxMachine().DataDisks
-	availableBefore := dataDisks.DiskAvailability(declaredDisks(d))
-	r, err = l.applyAndMoveState(dataDisks, func(s *store) (resource.Report, error) {
+	r, err = l.applyAndMoveState(l.e.linuxMachine().DataDisks, func(s *store) (resource.Report, error) {
 		// If the ledger of managed resources is lost, the agent only reverts to an earlier declaration.
 		// A revert may be the only way to reach the control plane and recover the ledger.
 		lostErr := l.checkLedger(s)
@@ -305,22 +271,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 		l.ledgerWasIntact = s.ledgerIntact()
 		return r, err
 	})
-	stopHealthReports()
-
 	r.Restarting = l.Updated()
-	l.monitor.setDeclaration(d, r)
-	l.reporting.services = serviceWatch{declared: agent.DeclaredUnits(d)}
-	l.monitor.tasks.setDeclaration(d, trigger)
-	l.monitor.warnings.setDeclaration(d)
-	l.reportDiskKeys(d)
-	// The monitor notices only what changes from now on, so a disk that came or went during the apply
-	// needs another apply.
-	if availableBefore != dataDisks.DiskAvailability(declaredDisks(d)) {
-		l.monitor.requestApplyFor(agent.TriggerDisk)
-	}
-	if slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.IsPoolMembership() }) {
-		l.reporting.makeInventoryDue() // the pool may have changed
-	}
 	if err != nil {
 		return r, err
 	}
@@ -330,26 +281,17 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	return r, nil
 }
 
-// firstKeepalive is the delay before the first keepalive of an apply. It is short because the agent may
-// have interrupted its poll for the apply, and the control plane soon takes that for a disconnection.
-const firstKeepalive = 4 * time.Second
-
-// sendKeepalives tells the control plane at the given interval that the agent is busy, until stop is called.
-// This keeps a slow apply, such as a package installation, from looking like a disconnection. The keepalives
-// report the given generation as that of the agent's current declaration.
-func (l *link) sendKeepalives(interval time.Duration, generation int64) (stop func()) {
-	if l.certClient == nil || l.identity.Certificate == nil {
-		return func() {}
-	}
-	// The goroutine works on copies, because the main loop may replace these fields.
-	remote, node, cred := l.certClient, l.Node(), l.credential
-	return runInBackground(l.ctx, func(ctx context.Context) {
-		for wait := min(interval, firstKeepalive); ctxtime.Sleep(ctx, wait) == nil; wait = interval {
-			keepalive := l.completePoll(api.LinkPoll{CurrentGeneration: generation, Busy: true})
-			response, _ := l.poll(ctx, remote, node, keepalive) // the next keepalive retries
-			l.logs.Start(response, cred, remote)
-		}
+// WouldChange reports whether a dry run of d finds anything other than as declared.
+func (l *link) WouldChange(d *resource.Declaration) bool {
+	var r resource.Report
+	err := l.withStore(func(s *store) (err error) {
+		r, err = s.apply(l.e, agent.Work{Declaration: d, Names: l.e.templateValues(l.dir, d), DryRun: true})
+		return err
 	})
+	if err != nil {
+		return true
+	}
+	return r.Outcome != resource.OutcomeOK
 }
 
 // Updated reports whether the executable was replaced since the agent started. It always returns false
@@ -383,26 +325,38 @@ func (l *link) Reboot() error {
 	if err := restoreBootOrder(); err != nil {
 		l.Log(err.Error())
 	}
-	return l.restart()
+	return l.e.linuxMachine().Restart()
 }
 
-func (l *link) DeleteIdentity() error {
-	return l.withLock(func(d *state.Dir) error {
-		if err := l.quorum.Leave(); err != nil {
-			return err
-		}
-		l.clearEFIPartitions()
-		return deleteIdentity(l.dir, d)
+func (l *link) PowerOff() error { return l.e.linuxMachine().PowerOff() }
+
+// Owned returns the entries of the ledger of owned resources.
+func (l *link) Owned() (all []resource.Owned, err error) {
+	err = l.withStore(func(s *store) error {
+		all = s.ledger.All()
+		return l.checkLedger(s)
 	})
+	return all, err
 }
 
-// Recover fetches the control plane's copy of the ledger of owned resources, and
-// restores the entries that are still accurate.
-func (l *link) Recover() (rejected []resource.Line, err error) {
-	remoteCopy, err := l.certClient.LinkOwned(l.ctx)
-	if err != nil && !api.IsCode(err, api.CodeNotFound) {
-		return nil, err
+// OwnedChanged reports whether the ledger's files were written, as by a local muster-host command. If such
+// a command still holds the lock, a later call reports the change, so that the main loop need not wait.
+func (l *link) OwnedChanged() bool {
+	writtenAt := state.LedgerWritten(l.dir)
+	if writtenAt.Equal(l.ledgerWritten) {
+		return false
 	}
+	d, err := state.Open(l.dir, 0) // only tests, without waiting, whether the lock is free
+	if err != nil {
+		return false
+	}
+	d.Close()
+	l.ledgerWritten = writtenAt
+	return true
+}
+
+// RecoverOwned restores those entries of the control plane's copy of the ledger that are still accurate.
+func (l *link) RecoverOwned(remoteCopy []resource.Owned) (rejected []resource.Line, err error) {
 	err = l.withStore(func(s *store) error {
 		drivers, err := l.e.linuxMachine().Resources(s.dir.Originals())
 		if err != nil {
@@ -425,7 +379,6 @@ func (l *link) Recover() (rejected []resource.Line, err error) {
 		for _, line := range rejected {
 			l.e.logf("%s is no longer managed: %s", line.Ref, line.Reason)
 		}
-		l.reporting.owned = ledgerDigest(s.ledger.All())
 		l.ledgerWasIntact = false
 		return s.ledger.Recovered()
 	})
@@ -440,136 +393,4 @@ func (l *link) checkLedger(s *store) error {
 		return agent.ErrLost
 	}
 	return nil
-}
-
-// Next long-polls the control plane, and returns early on a local event. It hands the parts of the response
-// that concern subsystems, such as log requests and erasures, to those subsystems. It checks for a new
-// credential only after the response, so that an idle agent stays asleep.
-func (l *link) Next(p api.LinkPoll) (api.LinkResponse, error) {
-	// A local event cancels the poll.
-	ctx, cancel := context.WithCancel(l.ctx)
-	defer cancel()
-	interrupted := false
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		select {
-		case <-l.monitor.updates:
-			interrupted = true
-			cancel()
-		case <-ctx.Done():
-		}
-	}()
-
-	p = l.completePoll(p)
-	p.Missed = !l.lastPollSucceeded
-	p.Erasing = l.erasures.Erasing()
-	p.Patching = l.patches.Patching()
-	p.BurnIn = l.burnIn.Current()
-	if l.image != "" {
-		p.SSHKeysDigest = api.SSHKeysDigest(l.e.linuxMachine().SSHKeys())
-	}
-	response, err := l.poll(ctx, l.certClient, l.Node(), p)
-	l.e.standing.Note(err) // record whether the control plane still accepts the node's credential
-	l.lastPollSucceeded = err == nil
-	if err == nil {
-		l.loggedRefusal = ""
-		l.reporting.sentDigests = nil
-	}
-	cancel()
-	<-done
-	if l.credentialReplaced() {
-		return api.LinkResponse{}, agent.ErrReplaced
-	}
-
-	l.saveCheckpoint(response)
-	l.logs.Start(response, l.credential, l.certClient)
-	l.burnIn.Follow(response.BurnIn, l.certClient)
-	l.erasures.Start(response.Erasures, l.certClient)
-	l.patches.Start(response, l.certClient)
-	if response.SSHKeys != nil {
-		l.setSSHKeys(*response.SSHKeys)
-	}
-	if err != nil && interrupted && l.ctx.Err() == nil {
-		return api.LinkResponse{NextSeconds: 1}, nil // canceling the poll for a local event is not a failure
-	}
-	// The poll's result decides which documents must be uploaded again, and whether tasks may run.
-	l.reporting.uploads.Polled(response, err)
-	l.monitor.tasks.polled(response, err)
-	if err != nil {
-		l.handleRecovery(err)
-	}
-	return response, err
-}
-
-// checkpointSaveInterval keeps an idle agent from writing to its disk after every poll.
-const checkpointSaveInterval = time.Hour
-
-// saveCheckpoint stores the checkpoint of a response, a signed statement of how far the control plane's
-// audit log has come. If the response asks for a change, the checkpoint is on disk before the agent
-// acts. Even after a restart, the agent can then prove that a restored database has lost that change.
-func (l *link) saveCheckpoint(response api.LinkResponse) {
-	maxAge := checkpointSaveInterval
-	if response.HasNews() {
-		maxAge = 0
-	}
-	if err := l.checkpoint.Set(response.Checkpoint, maxAge); err != nil {
-		l.Log("cannot save the control plane's checkpoint: " + err.Error())
-	}
-}
-
-// handleRecovery checks whether a poll failed with err because the control plane's database was restored
-// to an earlier state. If so, it logs that once, schedules the inventory to be sent again, and describes the
-// node's declaration if the control plane needs that.
-func (l *link) handleRecovery(err error) {
-	p, ok := errors.AsType[*api.Problem](err)
-	if !ok || (p.Type != api.TypeRecovery && p.Type != api.TypeHeld) {
-		return
-	}
-	if l.loggedRefusal != p.Type {
-		l.loggedRefusal = p.Type
-		l.Log("receiving no declarations or commands: " + p.Error())
-	}
-	l.reporting.resendAfterRecovery(l.checkpoint.Get())
-	if err := l.sendDigests(p); err != nil {
-		l.Log("cannot describe this node's declaration to the control plane: " + err.Error())
-	}
-}
-
-// sendDigests sends the digests of the node's declaration to a control plane that has refused a poll
-// because its restored database lacks that declaration. It sends nothing if the control plane already
-// has the digests.
-func (l *link) sendDigests(refusal *api.Problem) error {
-	h, err := l.Load()
-	if err != nil {
-		return err
-	}
-	digests := h.DigestsToSend(refusal, l.reporting.sentDigests, l.SharedCopy(resource.SharedPeers), l.monitor.readGuest)
-	if digests == nil {
-		return nil
-	}
-	if err := l.certClient.SetLinkDigests(l.ctx, api.DeclarationDigests{Digests: digests}); err != nil {
-		return err
-	}
-	l.reporting.sentDigests = digests
-	return nil
-}
-
-// setSSHKeys installs the boot policy's keys. After a failure, the SSHKeysDigest in the next poll
-// still differs from that of the policy's keys, so the control plane sends them again.
-func (l *link) setSSHKeys(keys []string) {
-	if err := l.e.linuxMachine().SetSSHKeys(api.AuthorizedKeys(keys)); err != nil {
-		l.Log(err.Error())
-		return
-	}
-	l.Log("the boot policy now has " + api.Count(len(keys), "SSH key"))
-}
-
-// completePoll returns p with the fields that describe the machine in every poll and keepalive.
-func (l *link) completePoll(p api.LinkPoll) api.LinkPoll {
-	p.Version, p.Capability = api.Build, api.Capability
-	p.BootID, p.Image = l.boot, l.image
-	p.Load = l.meter.Measure()
-	p.Time = time.Now().UTC()
-	return p
 }

@@ -170,6 +170,7 @@ func (e *env) beginTrial(args agent.Args) (poolOpened func()) {
 // falls back to its old image. The agent's main loop may be too late for that: it connects only after it
 // has applied the node's declaration, which can take long in a fresh root file system.
 func (l *link) contactDuringTrial(remote *client.Client) {
+	defer remote.Close()
 	localBoot := l.e.linuxMachine().LocalBoot
 	contact := func() error {
 		ctx, cancel := context.WithTimeout(l.ctx, trialContactRetry)
@@ -220,15 +221,15 @@ func (l *link) localBootStatus(p *inventory.Pool) *api.LocalBoot {
 	return &api.LocalBoot{}
 }
 
-// updateEFIPartitions starts or wakes the background update of the EFI partitions if the pool has changed.
-// The update copies the running image to them, so call it only after the control plane has accepted a
-// request from this agent, which proves that the image works.
-func (l *link) updateEFIPartitions(profile inventory.Profile) {
+// updateEFIPartitions starts or wakes the background update of the EFI partitions if the pool, which has the
+// given digest, has changed. The update copies the running image to them, so it waits until the control
+// plane has accepted a request from this agent, which proves that the image works.
+func (l *link) updateEFIPartitions(pool digest) {
 	updater := &l.efiUpdater
-	if profile.LocalBoot == nil || digestOf(profile.Pool) == updater.pool {
+	if pool == updater.pool || !l.contact.IsAccepted() {
 		return
 	}
-	updater.pool = digestOf(profile.Pool)
+	updater.pool = pool
 	if updater.stop != nil {
 		notify(updater.wake)
 		return
@@ -268,7 +269,7 @@ func (l *link) runEFIUpdater(ctx context.Context) {
 			if err != nil {
 				l.Log(status.Problem)
 			}
-			notify(l.monitor.updates)
+			l.monitor.updates.Wake()
 		}
 		select {
 		case <-ctx.Done():
@@ -295,9 +296,5 @@ func (l *link) clearEFIPartitions() {
 	}
 	l.efiUpdater.status.Store(nil)
 	l.efiUpdater.pool = digest{}
-	// Forget which reports the control plane already has. They must then be sent again, so the updater
-	// restarts only after the control plane has accepted a request from this node.
-	l.reporting.described = digest{}
-	l.reporting.makeInventoryDue()
-	l.reporting.uploads.Forget()
+	l.inventory.makeDue()
 }

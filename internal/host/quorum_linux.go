@@ -6,36 +6,32 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/client"
 	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/nodeclient"
 	"muster.internal/internal/host/quorumpeer"
 	"muster.internal/internal/host/storage"
 )
 
-// quorumRetrySeconds delays the next poll after the report on the trust quorum has failed. Otherwise the
-// control plane would ask for that report again at once.
-const quorumRetrySeconds = 5
-
 // startQuorum starts the node's member of the trust quorum, the group of nodes that together unlock their
 // encrypted disks, from its saved state. The member runs concurrently with the main loop, so that it
 // answers its peers during an apply and without the control plane.
-func (l *link) startQuorum() (stop func()) {
+func (l *link) startQuorum() nodeclient.Subsystem {
 	l.quorumDir.Path = l.dir
 	network := quorumpeer.TCP{Address: os.Getenv(quorumpeer.ListenVariable), Primary: linux.Address}
 	l.quorum = quorumpeer.Start(l.ctx, quorumpeer.Config{Store: &l.quorumDir, Network: network, Log: l.Log})
-	stopWatching := runInBackground(l.ctx, func(ctx context.Context) {
-		for {
-			select {
-			case <-l.quorum.KeysChanged():
-				l.monitor.checkDisks()
-			case <-ctx.Done():
-				return
-			}
+	l.e.linuxMachine().DataDisks.Keys = diskKeys{l.quorum}
+	return nodeclient.Quorum(l.quorum, l.Log)
+}
+
+// watchDiskKeys checks the declared disks whenever the keys of encrypted disks change, until ctx ends.
+func (l *link) watchDiskKeys(ctx context.Context) {
+	for {
+		select {
+		case <-l.quorum.KeysChanged():
+			l.monitor.checkDisks()
+		case <-ctx.Done():
+			return
 		}
-	})
-	return func() {
-		stopWatching()
-		l.quorum.Close()
 	}
 }
 
@@ -50,22 +46,6 @@ func (k diskKeys) Newest() (storage.KeySource, error) {
 
 func (k diskKeys) Key(from storage.KeySource, disk string) ([]byte, error) {
 	return k.peer.Keys().DiskKey(from.Quorum, from.Epoch, from.Node, disk)
-}
-
-// poll sends one long poll or keepalive for the given node. If the response asks for the node's report on the
-// trust quorum, it sends that too.
-func (l *link) poll(ctx context.Context, remote *client.Client, node string, p api.LinkPoll) (api.LinkResponse, error) {
-	// Connect lets the quorum member use this client, and returns the version of the member's last
-	// assignment from the control plane.
-	p.Quorum = l.quorum.Connect(node, remote)
-	response, err := remote.LinkNext(ctx, p)
-	if response.Quorum {
-		if err := l.quorum.Sync(ctx); err != nil && ctx.Err() == nil {
-			l.Log("cannot report on the trust quorum: " + err.Error())
-			response.NextSeconds = max(response.NextSeconds, quorumRetrySeconds)
-		}
-	}
-	return response, err
 }
 
 // reportDiskKeys tells the node's member of the trust quorum which epoch's key each encrypted disk of d uses,

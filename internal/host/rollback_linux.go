@@ -224,7 +224,7 @@ func readRollback(dir string) (current *resource.AgentRollback, ever bool) {
 	return record.InEffect(ownDigest(), packageVersion(dir)), true
 }
 
-var _ agent.RollbackReader = (*link)(nil)
+var errNoCertificate = errors.New("there is no certificate yet")
 
 func (l *link) Rollback() (*resource.AgentRollback, bool) { return readRollback(l.dir) }
 

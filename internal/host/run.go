@@ -16,6 +16,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/nodeclient"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sys/ctxtime"
 	"muster.internal/internal/sys/quiet"
@@ -165,9 +166,6 @@ type heartbeatClient struct {
 	checkedAt time.Time         // when foreign was last checked
 }
 
-// inventoryInterval is how often a node checks whether its inventory has changed.
-const inventoryInterval = 10 * time.Minute
-
 // newRefreshRequest describes the machine. It also returns the unmanaged workloads in that description.
 func newRefreshRequest(e *env, attempt int64) (r api.RefreshRequest, foreign []api.ForeignName, err error) {
 	f, err := collectFacts(e)
@@ -204,12 +202,12 @@ func (l *heartbeatClient) Refresh() error {
 // if the workloads that muster does not manage have changed, because the safety check before a factory
 // reset relies on the list of those workloads.
 func (l *heartbeatClient) Beat() (int, error) {
-	if time.Since(l.checkedAt) >= inventoryInterval {
+	if time.Since(l.checkedAt) >= nodeclient.InventoryInterval {
 		foreign := l.e.machine.Foreign() // nil if unknown
 		changed := l.foreign == nil || !slices.Equal(foreign, l.foreign)
 		if foreign != nil && changed {
 			if err := l.Refresh(); err != nil {
-				l.checkedAt = time.Now().Add(time.Minute - inventoryInterval) // retry in a minute, with heartbeats in between
+				l.checkedAt = time.Now().Add(time.Minute - nodeclient.InventoryInterval) // retry in a minute, with heartbeats in between
 				return 0, err
 			}
 		}

@@ -94,11 +94,6 @@ func (l *link) UpdateShared(u api.SharedUpdate) error {
 }
 
 func (l *link) ApplyShared(d *resource.Declaration, name string) error {
-	// Reloading a workload may hang, so keep the control plane informed, as during a full apply.
-	stopKeepalives := l.sendKeepalives(api.LinkBusyInterval, d.Generation)
-	defer stopKeepalives()
-	stopHealthReports := l.sendVerdicts(busyHealthInterval)
-	defer stopHealthReports()
 	return l.withStore(func(s *store) error {
 		w := agent.Work{Declaration: d, Names: l.e.templateValues(l.dir, d)}
 		if err := errors.Join(l.checkLedger(s), s.addShared(w)); err != nil {

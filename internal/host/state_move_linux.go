@@ -16,7 +16,6 @@ func (l *link) applyAndMoveState(m stateMover, apply func(*store) (resource.Repo
 	stateDisk := ""
 	applyOnce := func(s *store) (err error) {
 		r, err = apply(s)
-		l.reporting.owned = ledgerDigest(s.ledger.All())
 		stateDisk = s.stateDisk
 		return err
 	}

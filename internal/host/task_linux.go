@@ -69,7 +69,7 @@ func (r *taskRunner) startDue(ctx context.Context, work *sync.WaitGroup) (hasPen
 	defer r.mu.Unlock()
 	if results := r.tracker.Results(uptime()); !slices.Equal(results, r.reported) {
 		r.reported = results
-		notify(r.monitor.updates)
+		r.monitor.updates.Wake()
 	}
 	for _, task := range r.tracker.Start(uptime()) {
 		ctx, kill := context.WithCancel(ctx)

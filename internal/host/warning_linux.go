@@ -64,7 +64,7 @@ func (r *warningRunner) runAll(ctx context.Context, logs *logstream.Server) int 
 			r.mu.Lock()
 			defer r.mu.Unlock()
 			if ctx.Err() == nil && c.Record(o, lines, uptime()) {
-				notify(r.monitor.updates)
+				r.monitor.updates.Wake()
 			}
 		})
 	}

@@ -1,69 +1,25 @@
 package sim
 
 import (
-	"bytes"
+	"context"
 	"encoding/json"
-	"errors"
 	"maps"
 	"slices"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/client"
 	"muster.internal/internal/domain/inventory"
-	"muster.internal/internal/domain/shared"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/nodeclient"
 )
 
-// The calls from a node to the control plane, with their request types.
-const (
-	CallRefresh  = "refresh"  // api.RefreshRequest
-	CallProfile  = "profile"  // api.Profile
-	CallHardware = "hardware" // api.Hardware
-	CallSoftware = "software" // api.Software; returns api.SoftwareReceipt
-	CallServices = "services" // api.Services
-	CallOwned    = "owned"    // []resource.Owned
-	CallMirror   = "mirror"   // no request; returns the control plane's copy of the agent's list of managed resources, as []resource.Owned
-	CallHealth   = "health"   // []api.PlacementHealth
-	CallReport   = "report"   // resource.Report
-	CallStored   = "stored"   // api.StoredQuery; returns api.StoredDocuments
-	CallDigests  = "digests"  // api.DeclarationDigests
-	CallNext     = "next"     // api.LinkPoll; returns api.LinkResponse
-)
-
-// A Transport provides a node with its connection to the control plane, its identity
-// and its clock.
-type Transport interface {
-	// Call sends a request and waits for the response or a timeout.
-	Call(what string, in, out any) error
-	// Certify ensures that the node has a valid certificate. If renew is set, it gets a new one even
-	// if the current one is fresh. If rekey is set, it also rotates the agent's API key.
-	Certify(renew, rekey bool) error
-	// Node returns the node ID in the certificate.
-	Node() string
-	// Expunged reports whether the node's CA signed this tombstone, the notice that the
-	// node was expunged.
-	Expunged(tombstone string) bool
-	// ConfirmStopped tells the control plane that the workloads of an expunged node have stopped. It
-	// identifies the node by its revoked key.
-	ConfirmStopped() (api.StopReceipt, error)
-	// PowerOff schedules a shutdown and returns.
-	PowerOff() error
-	// DeleteIdentity discards the node's credentials.
-	DeleteIdentity() error
-	// Reboot schedules a reboot and returns.
-	Reboot() error
-	// Sleep waits for d. It returns an error if the machine is stopping.
-	Sleep(d time.Duration) error
-	// Moment returns the machine's clock and uptime.
-	Moment() agent.Moment
-	Rand() float64 // in [0, 1)
-	Log(text string)
-}
-
-// A Node is a simulated machine on which agent.Run runs. It survives a power cut; a
-// Session does not.
+// A Node is a simulated machine on which the real client and main loop of the agent run. It survives a
+// power cut; a Session does not.
 type Node struct {
+	Store
+
 	Facts     inventory.Facts   // hardware facts
 	Profile   inventory.Profile // operating system profile
 	Address   string
@@ -73,14 +29,8 @@ type Node struct {
 	FirstBoot *api.FirstBoot
 	// Packages, if set, is the software that the agent reports.
 	Packages *Packages
-	// SavedState is the agent.PersistedState, as JSON.
-	SavedState []byte
-	// Shared holds the agent's copies of the DNS zone and the overlay's peer list, by name.
-	Shared map[string]shared.Set
 	// Hardware, if set, returns the inventory that the agent reports.
 	Hardware func() api.Hardware
-	// OnSave, if set, is called with the old and new state before each save.
-	OnSave func(was, is agent.PersistedState)
 	// Probe, if set, probes one placement. By default every probe succeeds.
 	Probe func(agent.Target) agent.Probe
 	// Hypervisor, if set, runs the virtual machines among Resources.
@@ -97,57 +47,71 @@ type Hypervisor interface {
 	Status(placementID string) *resource.GuestStatus
 }
 
-// A Session is one boot of a Node, from power-on to power-off. It implements
-// agent.Link.
+// A Power restarts or shuts down a simulated machine. Its methods schedule that, and return.
+type Power interface {
+	Reboot() error
+	PowerOff() error
+}
+
+// A Session is one boot of a Node, from power-on to power-off. It implements nodeclient.Machine.
 type Session struct {
-	node *Node
+	FixedAgent
+	node  *Node
+	clock nodeclient.Clock
+	power Power
+
 	// LastReport is the report of the most recent apply.
 	LastReport resource.Report
-
 	// Tracker evaluates the health probes of placements.
 	Tracker agent.HealthTracker
 	// Tasks schedules the commands of modules; see RunTasks.
 	Tasks agent.TaskTracker
 
 	declaredUnits map[string]bool // see agent.DeclaredUnits
-
-	warnings    agent.WarningTracker
-	sentDigests map[string]string
-	transport   Transport
-	uploads     agent.Uploads
-	sent        map[string][]byte // the JSON last sent with CallRefresh and CallHardware, by call name
-	refused     bool              // the control plane refuses this node's polls because its database was restored
-	answered    bool              // whether the last poll got a response
+	warnings      agent.WarningTracker
 }
 
-var _ agent.Link = (*Session)(nil)
-
 // PowerOn starts a new session on the node.
-func (n *Node) PowerOn(l Transport) *Session {
-	n.Resources.Clock = func() time.Time { return l.Moment().Wall }
+func (n *Node) PowerOn(clock nodeclient.Clock, power Power) *Session {
+	n.Resources.Clock = func() time.Time { return clock.Moment().Wall }
 	if n.Packages != nil {
 		n.Packages.needsReboot = false
 	}
-	return &Session{node: n, transport: l, sent: map[string][]byte{}}
+	return &Session{node: n, clock: clock, power: power}
 }
 
-// Moment implements agent.Link.
-func (l *Session) Moment() agent.Moment { return l.transport.Moment() }
+// Config returns the argument with which nodeclient.Run runs the agent in this session. The caller may add
+// subsystems, and wrap the machine or the store.
+func (l *Session) Config(addresses *client.Addresses, log func(text string)) nodeclient.Config {
+	return nodeclient.Config{
+		Addresses: addresses, Clock: l.clock, Store: &l.node.Store, Machine: l, Log: log,
+		Subsystems: []nodeclient.Subsystem{sessionHooks{session: l}},
+	}
+}
 
-// Rand implements agent.Link.
-func (l *Session) Rand() float64 { return l.transport.Rand() }
+// sessionHooks is the subsystem through which a session takes part in polls.
+type sessionHooks struct {
+	nodeclient.NoHooks
+	session *Session
+}
 
-// Log implements agent.Link.
-func (l *Session) Log(text string) { l.transport.Log(text) }
+func (s sessionHooks) BeforePoll(p *nodeclient.Poll) { p.Request.Image = s.session.node.Image }
 
-// Pause implements agent.Link.
-func (l *Session) Pause(d time.Duration) error { return l.transport.Sleep(d) }
+func (s sessionHooks) AfterPoll(_ context.Context, p *nodeclient.Poll) {
+	if !p.Request.Busy {
+		s.session.Tasks.Polled(p.Response, p.Err) // module commands run only while the declaration is known to be current
+	}
+}
 
-// TakeTrigger implements agent.Link.
+// Moment returns the machine's time.
+func (l *Session) Moment() agent.Moment { return l.clock.Moment() }
+
+func (l *Session) Reboot() error       { return l.power.Reboot() }
+func (l *Session) PowerOff() error     { return l.power.PowerOff() }
 func (l *Session) TakeTrigger() string { return "" }
 
-// Probe implements agent.Link.
-func (l *Session) Probe() {
+// Probe probes every placement once.
+func (l *Session) Probe(context.Context) {
 	found := make([]agent.Probe, len(l.Tracker.Checks()))
 	for i, t := range l.Tracker.Checks() {
 		probe := agent.Probe{Healthy: true, CaughtUp: true}
@@ -160,14 +124,11 @@ func (l *Session) Probe() {
 	l.Tracker.Record(found, l.Moment().Wall)
 }
 
-// Health implements agent.Link. Like the real agent, it first probes if a placement has
-// no health result yet. It also runs the module commands that are due, and then sends the health of
-// all placements and the state of the node's services.
-func (l *Session) Health() error {
+// Health runs the module commands that are due, and returns the health of all placements.
+func (l *Session) Health() ([]api.PlacementHealth, bool) {
 	all, complete := l.Tracker.Health()
 	if !complete {
-		l.Probe()
-		all, _ = l.Tracker.Health()
+		return nil, false
 	}
 	if l.node.Hypervisor != nil {
 		for i := range all {
@@ -182,45 +143,31 @@ func (l *Session) Health() error {
 	l.RunTasks()
 	l.runWarnings()
 	all = l.warnings.Annotate(all)
-	all = l.Tasks.Annotate(all, l.Moment().Up)
-	// The copy turns a nil slice into an empty one, which is encoded as [] and not as null.
-	if err := l.upload(CallHealth, append([]api.PlacementHealth{}, all...)); err != nil {
-		return err
-	}
-	return l.sendServices()
+	return l.Tasks.Annotate(all, l.Moment().Up), true
 }
 
-// Load implements agent.Link.
-func (l *Session) Load() (h agent.PersistedState, err error) {
-	if l.node.SavedState != nil {
-		err = json.Unmarshal(l.node.SavedState, &h)
-	}
-	return h, err
+// HealthDuringApply changes nothing, because a session probes only between applies.
+func (l *Session) HealthDuringApply(reported []api.PlacementHealth) []api.PlacementHealth {
+	return reported
 }
 
-// Save implements agent.Link.
-func (l *Session) Save(h agent.PersistedState) error {
-	was, err := l.Load()
-	if err != nil {
-		return err
-	}
-	if l.node.OnSave != nil {
-		l.node.OnSave(was, h)
-	}
-	if h.Declaration == nil {
-		// The machine has just been enrolled, perhaps as a different node than before, so any copies
-		// of the DNS zone and the overlay's peer list that it still has are not meant for it.
-		l.node.Shared = nil
-	}
-	l.node.SavedState, err = json.Marshal(h)
-	return err
-}
-
-// LedgerLost implements agent.Link. The ledger is the agent's list of the resources that it manages.
-// As in the real agent, an empty ledger counts as lost.
+// LedgerLost reports whether the agent's list of the resources that it manages is empty, which the real
+// agent takes for a loss too.
 func (l *Session) LedgerLost() (bool, error) { return len(l.node.Resources.All()) == 0, nil }
 
-// Apply implements agent.Link.
+// WouldChange reports whether a dry run of d finds anything other than as declared.
+func (l *Session) WouldChange(d *resource.Declaration) bool {
+	r, err := agent.Apply(agent.Work{Declaration: d, Names: l.templateValues(d), DryRun: true}, l.node.Resources, l.node.Resources)
+	if err != nil {
+		return true
+	}
+	return r.Outcome != resource.OutcomeOK
+}
+
+func (l *Session) ApplyShared(d *resource.Declaration, name string) error {
+	return agent.ApplyShared(agent.Work{Declaration: d, Names: l.templateValues(d)}, name, l.node.Resources, l.node.Resources)
+}
+
 func (l *Session) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
 	work := agent.Work{Declaration: d, Names: l.templateValues(d), Trigger: trigger, Version: api.Build}
 	r, err = agent.Apply(work, l.node.Resources, l.node.Resources)
@@ -260,168 +207,64 @@ func (l *Session) templateValues(d *resource.Declaration) map[string]string {
 	p := l.node.Profile
 	names := map[string]string{
 		"address": l.node.Address, "hostname": l.node.Facts.Hostname,
-		"node_id": l.transport.Node(), "server_uuid": l.node.Facts.UUID,
+		"node_id": l.node.NodeID(), "server_uuid": l.node.Facts.UUID,
 		"arch": p.Arch, "firmware": p.Firmware, "kernel": p.Kernel,
 		"os": p.OS, "os_codename": p.OSCodename, "os_version": p.OSVersion,
 	}
 	maps.Copy(names, d.Values)
 	for name, set := range l.node.Shared {
 		if set.Version > 0 {
-			names[name] = set.Text(l.transport.Node())
+			names[name] = set.Text(l.node.NodeID())
 		}
 	}
 	return names
 }
 
-// Updated implements agent.Link. A simulated agent is never updated.
-func (l *Session) Updated() bool { return false }
+func (l *Session) Owned() ([]resource.Owned, error) { return l.node.Resources.All(), nil }
 
-// MarkProven implements agent.Link.
-func (l *Session) MarkProven() error { return nil }
+// OwnedChanged always returns true, because a simulation may change the ledger at any time.
+func (l *Session) OwnedChanged() bool { return true }
 
-// Reboot implements agent.Link.
-func (l *Session) Reboot() error { return l.transport.Reboot() }
-
-// IsPackageManagerRunning implements agent.Link. Only the agent changes a simulated machine's packages.
-func (l *Session) IsPackageManagerRunning() bool { return false }
-
-// DeleteIdentity implements agent.Link.
-func (l *Session) DeleteIdentity() error { return l.transport.DeleteIdentity() }
-
-// Certify implements agent.Link.
-func (l *Session) Certify(renew, rekey bool) error { return l.transport.Certify(renew, rekey) }
-
-// Node implements agent.Link.
-func (l *Session) Node() string { return l.transport.Node() }
-
-// Expunged implements agent.Link.
-func (l *Session) Expunged(tombstone string) bool { return l.transport.Expunged(tombstone) }
-
-// CheckCredential implements agent.Link. It accepts the credential without asking the control plane,
-// because simulated workloads start with their machine, before the agent could keep them from starting.
-func (l *Session) CheckCredential() error { return nil }
-
-// ConfirmStopped implements agent.Link.
-func (l *Session) ConfirmStopped() (api.StopReceipt, error) { return l.transport.ConfirmStopped() }
-
-// PowerOff implements agent.Link.
-func (l *Session) PowerOff() error { return l.transport.PowerOff() }
-
-// Recover implements agent.Link. It rebuilds the agent's list of managed resources from the copy that
-// the control plane keeps.
-func (l *Session) Recover() ([]resource.Line, error) {
-	var mirror []resource.Owned
-	if err := l.transport.Call(CallMirror, nil, &mirror); err != nil && !api.IsCode(err, api.CodeNotFound) {
-		return nil, err
-	}
-	_, left, err := agent.Recover(mirror, l.node.Resources, l.node.Resources, func(string) bool { return true })
+func (l *Session) RecoverOwned(stored []resource.Owned) ([]resource.Line, error) {
+	_, left, err := agent.Recover(stored, l.node.Resources, l.node.Resources, func(string) bool { return true })
 	return left, err
 }
 
-// upload sends a document with the named call, unless the control plane has already stored the same
-// document.
-func (l *Session) upload(name string, document any) error {
-	return l.uploads.Send(document, l.askStored, func() error { return l.transport.Call(name, document, nil) })
-}
-
-// askStored asks the control plane which of the node's documents it has stored.
-func (l *Session) askStored(q api.StoredQuery) (stored api.StoredDocuments, err error) {
-	err = l.transport.Call(CallStored, q, &stored)
-	return stored, err
-}
-
-// sendIfChanged uploads a document, unless this session has already sent the same document with this
-// call.
-func (l *Session) sendIfChanged(name string, in any) error {
-	text, err := json.Marshal(in)
+// Inventory describes the whole machine each time, because that costs nothing here.
+func (l *Session) Inventory() (all nodeclient.Inventory, err error) {
+	n := l.node
+	system, err := json.Marshal(n.Profile)
 	if err != nil {
-		return err
+		return all, err
 	}
-	if bytes.Equal(text, l.sent[name]) {
-		return nil
+	all.Profile = &api.Profile{Profile: system, Facts: map[string]string{"address": n.Address}}
+	all.Refresh = &api.RefreshRequest{
+		Hostname: n.Facts.Hostname, Sysinfo: n.Facts.Sysinfo(), Disks: n.Facts.Disks, Version: api.Build, FirstBoot: n.FirstBoot,
 	}
-	if err := l.upload(name, in); err != nil {
-		return err
+	if n.Packages != nil {
+		all.Software = new(n.Packages.Collect(n.Profile, l.Moment()))
 	}
-	l.sent[name] = text
-	return nil
+	if n.Hardware != nil {
+		all.Hardware = new(n.Hardware())
+	}
+	return all, nil
 }
 
-// Describe implements agent.Link. It sends the sysinfo, the profile, the software and the
-// hardware inventory, in that order.
-func (l *Session) Describe() error {
-	f := l.node.Facts
-	refresh := api.RefreshRequest{Hostname: f.Hostname, Sysinfo: f.Sysinfo(), Disks: f.Disks, Version: api.Build, FirstBoot: l.node.FirstBoot}
-	if err := l.sendIfChanged(CallRefresh, refresh); err != nil {
-		return err
-	}
-	system, err := json.Marshal(l.node.Profile)
-	if err != nil {
-		return err
-	}
-	if err := l.upload(CallProfile, api.Profile{Profile: system, Facts: map[string]string{"address": l.node.Address}}); err != nil {
-		return err
-	}
-	if err := l.sendSoftware(); err != nil {
-		return err
-	}
-	if l.node.Hardware == nil {
-		return nil
-	}
-	return l.sendIfChanged(CallHardware, l.node.Hardware())
-}
+// Request does nothing, because Inventory always returns everything.
+func (l *Session) Request(nodeclient.Need) {}
 
-// Mirror implements agent.Link. It sends the control plane the list of resources that the agent manages.
-func (l *Session) Mirror() error {
-	return l.upload(CallOwned, append([]resource.Owned{}, l.node.Resources.All()...))
-}
-
-// Report implements agent.Link.
-func (l *Session) Report(r resource.Report) error { return l.upload(CallReport, r) }
-
-// Next implements agent.Link.
-func (l *Session) Next(poll api.LinkPoll) (response api.LinkResponse, err error) {
-	poll.Version, poll.Capability = api.Build, api.Capability
-	poll.BootID = l.Moment().Boot
-	poll.Image = l.node.Image
-	poll.Missed = !l.answered
-	err = l.transport.Call(CallNext, poll, &response)
-	l.answered = err == nil
-	l.uploads.Polled(response, err) // updates which documents the control plane is assumed to have
-	l.Tasks.Polled(response, err)   // module commands run only while the declaration is known to be current
-	if p, ok := errors.AsType[*api.Problem](err); ok && (p.Type == api.TypeRecovery || p.Type == api.TypeHeld) {
-		l.handleRecovery(p)
-	} else if err == nil {
-		l.refused, l.sentDigests = false, nil
-	}
-	return response, err
-}
-
-// handleRecovery reacts like the real agent to a poll that was refused because the control plane's
-// database was restored. The node will send its inventory again, and now sends the digests of its
-// declaration, so that an operator can compare them with the restored state.
-func (l *Session) handleRecovery(p *api.Problem) {
-	if !l.refused {
-		l.refused = true
-		clear(l.sent)
-	}
-	h, err := l.Load()
-	if err != nil {
-		return
-	}
-	digests := h.DigestsToSend(p, l.sentDigests, l.SharedCopy(resource.SharedPeers), l.readGuest)
-	if digests == nil {
-		return
-	}
-	if err := l.transport.Call(CallDigests, api.DeclarationDigests{Digests: digests}, nil); err != nil {
-		return // the next refused poll tries again
-	}
-	l.sentDigests = digests
-}
-
-func (l *Session) readGuest(_, placement string) *resource.GuestStatus {
+func (l *Session) Guest(_, placement string) *resource.GuestStatus {
 	if l.node.Hypervisor == nil {
 		return nil
 	}
 	return l.node.Hypervisor.Status(placement)
 }
+
+// A FixedAgent is the part of agent.System that all simulated machines have in common: their agent is never
+// updated, and no other program changes their packages.
+type FixedAgent struct{}
+
+func (FixedAgent) Updated() bool                             { return false }
+func (FixedAgent) MarkProven() error                         { return nil }
+func (FixedAgent) Rollback() (*resource.AgentRollback, bool) { return nil, false }
+func (FixedAgent) IsPackageManagerRunning() bool             { return false }

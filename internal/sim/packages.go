@@ -78,18 +78,3 @@ func (p *Packages) Collect(system inventory.Profile, at agent.Moment) api.Softwa
 	s.Summarize()
 	return s
 }
-
-// sendSoftware reports the node's packages and pending updates, unless the control plane has them
-// already.
-func (l *Session) sendSoftware() error {
-	if l.node.Packages == nil {
-		return nil
-	}
-	s := l.node.Packages.Collect(l.node.Profile, l.Moment())
-	return l.uploads.Send(s.SoftwareSummary, l.askStored, func() error {
-		return agent.SendSoftware(s, func(s api.Software) (receipt api.SoftwareReceipt, err error) {
-			err = l.transport.Call(CallSoftware, s, &receipt)
-			return receipt, err
-		})
-	})
-}

@@ -1,15 +1,15 @@
 package sim
 
 import (
+	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/agent"
 )
 
 const bootTarget = "multi-user.target"
 
-// sendServices reports the services among the node's resources, unless the control plane has
-// already stored the same report.
-func (l *Session) sendServices() error {
+// Services describes the services among the node's resources.
+func (l *Session) Services() *api.Services {
 	if l.node.Profile.ServiceManager != "systemd" {
 		return nil
 	}
@@ -29,7 +29,5 @@ func (l *Session) sendServices() error {
 		units[ref.Key()] = u
 		installed = append(installed, ref.Key())
 	}
-	s := agent.DescribeServices(units, installed, l.declaredUnits)
-	s.BootID = l.Moment().Boot
-	return l.upload(CallServices, s)
+	return new(agent.DescribeServices(units, installed, l.declaredUnits))
 }

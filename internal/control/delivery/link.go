@@ -72,8 +72,12 @@ func microsOrZero(t time.Time) int64 {
 // saveLinks stores nodes' connection states, except where another replica has stored a newer one. If
 // lastSeenOnly is set, the commit does not wake the planner.
 func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []presence.NodeSeen, lastSeenOnly bool) error {
-	return s.Write(ctx, "saving nodes' last-connected times", now, api.SystemCaller, func(t *store.Tx) error {
+	renewals := s.renewals.of(seen)
+	err := s.Write(ctx, "saving nodes' last-connected times", now, api.SystemCaller, func(t *store.Tx) error {
 		t.LastSeenOnly = lastSeenOnly
+		if err := saveRenewals(t, renewals); err != nil {
+			return err
+		}
 		var keys, rows []any
 		for _, n := range seen {
 			keys = append(keys, n.NodeID)
@@ -118,6 +122,10 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []presence.
 		_, err := t.ExecBatch(putLinksQuery, linkColumns, rows)
 		return err
 	})
+	if err == nil {
+		s.renewals.remove(renewals)
+	}
+	return err
 }
 
 // CountNodes returns the number of nodes whose agents may connect.

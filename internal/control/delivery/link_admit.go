@@ -21,6 +21,12 @@ func (op Operations) Admit(ctx context.Context, message any) error {
 	}
 	switch m := message.(type) {
 	case *api.LinkPoll:
+		// A poll that stands in for unchanged reports counts against their rate limit.
+		if m.Skipped != nil {
+			if err := op.LimitReports(op.by); err != nil {
+				return err
+			}
+		}
 		// Only the generation's range is checked here. If the generation was never issued, checkPollGeneration
 		// later stops all deliveries to the node.
 		return checkGeneration("holds", m.CurrentGeneration)
@@ -35,9 +41,6 @@ func (op Operations) Admit(ctx context.Context, message any) error {
 		return checkOverlayKey(*m, op.by.NodeID)
 	case *api.Hardware, *api.Software, *api.Services, *api.DeclarationDigests, *api.QuorumReport:
 		// These messages describe only the node itself.
-		return op.LimitReports(op.by)
-	case *api.StoredQuery:
-		// An agent sends this query in place of unchanged reports, so it counts against the same rate limit.
 		return op.LimitReports(op.by)
 	case *api.ModuleCertificateRequest:
 		// The handler checks the placement against the blueprint, and uses the revocation list in the request

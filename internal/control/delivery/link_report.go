@@ -18,10 +18,6 @@ import (
 )
 
 var (
-	// mirrorDigestQuery reads the digest of a document that an agent has reported. Documents can be large,
-	// so the digest alone is used to detect that an agent has sent the same one again.
-	mirrorDigestQuery = db.Define("mirrors/digest", `SELECT digest FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
-
 	putReportQuery = db.Define("reports/put", `
 INSERT INTO node_reports (node_id, slot, generation, finished_at, reported_at, digest, document, outline)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8)
@@ -29,10 +25,6 @@ ON CONFLICT (node_id, slot) DO UPDATE SET generation = excluded.generation, fini
  reported_at = excluded.reported_at, digest = excluded.digest, document = excluded.document, outline = excluded.outline`)
 	reportDigestQuery = db.Define("reports/digest", `
 SELECT digest, EXISTS (SELECT 1 FROM node_commands WHERE node_id = $1 AND kind = $2) FROM node_reports WHERE node_id = $1 AND slot = 'newest'`)
-	putMirrorQuery = db.Define("mirrors/put", `
-INSERT INTO node_mirrors (node_id, kind, reported_at, digest, document, outline) VALUES ($1, $2, $3, $4, $5, $6)
-ON CONFLICT (node_id, kind) DO UPDATE SET
- reported_at = excluded.reported_at, digest = excluded.digest, document = excluded.document, outline = excluded.outline`)
 )
 
 // notableReportSlot is the value of the column node_reports.slot in the row that holds a node's last
@@ -268,7 +260,7 @@ func (s *Service) saveEncodedMirror(ctx context.Context, now time.Time, by api.C
 	sum := sha256.Sum256(planning.ReadOnlyBytes(document))
 	var digest []byte
 	if err := s.Read(ctx, "reading an agent's reported state", func(r *db.ReadTx) error {
-		_, err := r.Get(mirrorDigestQuery, []any{by.NodeID, kind}, &digest)
+		_, err := r.Get(store.MirrorDigestQuery, []any{by.NodeID, kind}, &digest)
 		return err
 	}); err != nil {
 		return err
@@ -294,7 +286,7 @@ func (s *Service) saveEncodedMirror(ctx context.Context, now time.Time, by api.C
 				return err
 			}
 		}
-		_, err := t.Exec(putMirrorQuery, by.NodeID, kind, next.reportedAt, sum[:], next.document, outline)
+		_, err := t.Exec(store.PutMirrorQuery, by.NodeID, kind, next.reportedAt, sum[:], next.document, outline)
 		return err
 	})
 }

@@ -31,9 +31,11 @@ func (s *Service) findLink(ctx context.Context, nodeID string) (*api.NodeLink, e
 
 // trackPoll records the start of an agent's long poll. It writes a node's first connection to the database
 // at once, because commands are refused for a node without a stored connection state. It also writes a
-// restart of the node at once. SaveLinks writes all other connections later, so agents that return after
-// a restart of musterd cause no write here.
+// restart of the node at once, unless the poll shows that the stored health still describes the node.
+// SaveLinks writes all other connections later, so nodes that return without changes cause no write here.
 func (s *Service) trackPoll(ctx context.Context, nodeID string, p api.LinkPoll, skew time.Duration) (*presence.Poll, error) {
+	confirmsHealth := p.Skipped != nil && p.Skipped.Digests[api.HealthDocument] != ""
+	p.Skipped = nil
 	if s.Presence.KnowsBoot(nodeID, p.BootID) {
 		return s.Presence.BeginPoll(s.Now, nodeID, p, skew)
 	}
@@ -51,7 +53,7 @@ func (s *Service) trackPoll(ctx context.Context, nodeID string, p api.LinkPoll, 
 			return nil, err
 		}
 	}
-	if previous == nil || previous.BootID == p.BootID {
+	if previous == nil || previous.BootID == p.BootID || confirmsHealth {
 		return s.Presence.BeginPoll(s.Now, nodeID, p, skew)
 	}
 
@@ -100,7 +102,7 @@ func (s *Service) outdateHealth(ctx context.Context, nodeID string, lastPoll tim
 		}
 		document, _ := json.Marshal(all) // cannot fail, because the value was just decoded
 		sum := sha256.Sum256(document)
-		_, err = t.Exec(putMirrorQuery, nodeID, planning.HealthMirror, stored.reportedAt, sum[:], string(document), "")
+		_, err = t.Exec(store.PutMirrorQuery, nodeID, planning.HealthMirror, stored.reportedAt, sum[:], string(document), "")
 		return err
 	})
 }

@@ -116,6 +116,7 @@ type Poll struct {
 // BeginPoll registers an agent's long poll. Most callers use LinkNext instead, which also does the waiting.
 // A simulation with its own clock calls BeginPoll, and must then call Check whenever NodeToWake returns the
 // node, the last plan lists the node in Probes, or the DNS zone or the overlay's peer list has changed.
+// If the error is a MissingDocuments, the caller must send that as api.LinkResponse.Missing.
 func (s *Service) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) (*Poll, error) {
 	// Refuse an agent that is too old before its node counts as connected, so that nothing relies on the node.
 	if err := p.CheckCapability(); err != nil {
@@ -132,6 +133,10 @@ func (s *Service) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) 
 		return nil, err
 	}
 	p.CurrentGeneration = generation
+	// A node must not count as connected while its stored documents are out of date.
+	if err := s.checkSkipped(ctx, by, p); err != nil {
+		return nil, err
+	}
 	handle, err := s.trackPoll(ctx, by.NodeID, p, skew)
 	if err != nil {
 		return nil, err
@@ -140,6 +145,7 @@ func (s *Service) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) 
 		handle.End()
 		return nil, refusal
 	}
+	p.Skipped = nil // frees their memory while the poll waits
 	return &Poll{service: s, by: by, request: p, handle: handle}, nil
 }
 

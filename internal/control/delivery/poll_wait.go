@@ -53,7 +53,11 @@ type longPoll struct {
 // Advance implements httpapi.LongPoll.
 func (w *longPoll) Advance(ctx context.Context) (a api.LinkResponse, done bool, err error) {
 	if w.poll == nil {
-		if err := w.begin(ctx); err != nil {
+		err := w.begin(ctx)
+		if missing, lacksSome := errors.AsType[MissingDocuments](err); lacksSome {
+			return api.LinkResponse{Missing: missing}, true, nil
+		}
+		if err != nil {
 			a, err = retryIfStopping(ctx, a, err)
 			return a, true, err
 		}

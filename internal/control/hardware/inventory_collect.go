@@ -1,8 +1,10 @@
 package hardware
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"encoding/hex"
 	"slices"
 
 	"muster.internal/api"
@@ -42,13 +44,41 @@ const (
 // LinkHardware stores the hardware inventory reported by the caller's agent, the health of
 // the node's disks, and the node conditions derived from the report. It writes only what has changed.
 func (op Operations) LinkHardware(ctx context.Context, report api.Hardware) error {
+	_, digest := api.DocumentDigest(report)
 	// The counts of memory errors only determine node conditions, and are not part of the stored inventory.
 	memory := report.MemoryErrors
 	report.MemoryErrors = nil
 	if err := op.saveInventory(ctx, report); err != nil {
 		return err
 	}
-	return op.saveNodeConditions(ctx, report, memory)
+	if err := op.saveNodeConditions(ctx, report, memory); err != nil {
+		return err
+	}
+	return op.saveReportDigest(ctx, digest)
+}
+
+// saveReportDigest stores the api.DocumentDigest of the caller's hardware report, so that its agent can skip
+// the report when it starts again. The report's content is stored in other tables.
+func (op Operations) saveReportDigest(ctx context.Context, digest string) error {
+	sum, err := hex.DecodeString(digest)
+	if err != nil {
+		return err
+	}
+	var stored []byte
+	if err := op.Read(ctx, "reading the digest of an inventory", func(r *db.ReadTx) error {
+		_, err := r.Get(store.MirrorDigestQuery, []any{op.by.NodeID, string(api.HardwareDocument)}, &stored)
+		return err
+	}); err != nil {
+		return err
+	}
+	if bytes.Equal(stored, sum) {
+		return nil
+	}
+	return op.Write(ctx, "saving the digest of an inventory", op.Now(), op.by, func(t *store.Tx) error {
+		t.LastSeenOnly = true
+		_, err := t.Exec(store.PutMirrorQuery, op.by.NodeID, string(api.HardwareDocument), db.Micros(t.Now), sum, "null", "")
+		return err
+	})
 }
 
 // saveInventory stores the hardware report of the caller's agent, and updates everything that follows

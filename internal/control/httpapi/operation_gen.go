@@ -139,7 +139,6 @@ func bindOperations(a *API) {
 	bindLinkCertificate(a, api.OpLinkCertificate)
 	bindLinkModuleCertificate(a, api.OpLinkModuleCertificate)
 	bindLinkNext(a, api.OpLinkNext)
-	bindLinkStored(a, api.OpLinkStored)
 	bindLinkReport(a, api.OpLinkReport)
 	bindLinkProfile(a, api.OpLinkProfile)
 	bindLinkHardware(a, api.OpLinkHardware)
@@ -1348,15 +1347,6 @@ func bindLinkModuleCertificate(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.ModuleCertificate, error) {
 		return s.LinkModuleCertificate(ctx, in.Body)
-	})
-}
-
-func bindLinkStored(a *API, o *api.Operation) {
-	type input struct {
-		Body api.StoredQuery
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.StoredDocuments, error) {
-		return s.LinkStored(ctx, in.Body)
 	})
 }
 

@@ -515,10 +515,6 @@ func (stub stub) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse
 	return fakeResult[api.LinkResponse](stub.fake, "LinkNext", p)
 }
 
-func (stub stub) LinkStored(ctx context.Context, q api.StoredQuery) (api.StoredDocuments, error) {
-	return fakeResult[api.StoredDocuments](stub.fake, "LinkStored", q)
-}
-
 func (stub stub) LinkReport(ctx context.Context, r resource.Report) error {
 	return stub.fake.recordCall("LinkReport", r)
 }

@@ -424,6 +424,9 @@ func (n *nodePresence) mergeLink(now time.Time, stored *api.NodeLink) *api.NodeL
 		return stored
 	}
 	l.RestartedAt = stored.RestartedAt
+	if stored.BootID != l.BootID && !stored.PolledAt.After(n.polledAt) { // the restart has not been saved yet
+		l.RestartedAt = n.polledAt
+	}
 	if stored.PolledAt.After(n.polledAt) { // the agent has moved to another replica, though its poll here is still open
 		l.Shared = stored.Shared
 	}

@@ -328,7 +328,7 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 }
 
 // saveRefreshDigest stores the digest of a refresh request, so that the agent need not send the same request
-// again until the registration changes; see api.LinkService.LinkStored.
+// again until the registration changes; see api.SkippedUploads.
 func saveRefreshDigest(t *store.Tx, serverUUID string, q api.RefreshRequest) error {
 	_, text := api.DocumentDigest(q)
 	digest, err := hex.DecodeString(text)

@@ -18,6 +18,13 @@ var (
 	allLinksQuery = db.Define("links/list", selectLinks)
 	linksQuery    = db.DefineLookup("links/of-nodes", selectLinks+` WHERE node_id IN %s`)
 	MirrorQuery   = db.Define("mirrors/get", `SELECT reported_at, digest, document FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
+	// MirrorDigestQuery reads the digest of a document that an agent has reported. Documents can be large,
+	// so the digest alone is used to detect that an agent has sent the same one again.
+	MirrorDigestQuery = db.Define("mirrors/digest", `SELECT digest FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
+	PutMirrorQuery    = db.Define("mirrors/put", `
+INSERT INTO node_mirrors (node_id, kind, reported_at, digest, document, outline) VALUES ($1, $2, $3, $4, $5, $6)
+ON CONFLICT (node_id, kind) DO UPDATE SET
+ reported_at = excluded.reported_at, digest = excluded.digest, document = excluded.document, outline = excluded.outline`)
 )
 
 // WorkLease is how long a webhook delivery or a hook call stays reserved for the replica of musterd that

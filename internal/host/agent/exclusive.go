@@ -36,14 +36,14 @@ func (n *node) exclusiveMustWait() bool {
 	if n.credentialAccepted || d == nil || len(d.Exclusive) == 0 {
 		return false
 	}
-	return n.state.MemberBoot == "" || n.state.MemberBoot != n.link.Moment().Boot
+	return n.state.MemberBoot == "" || n.state.MemberBoot != n.Clock.Moment().Boot
 }
 
 // declarationToApply returns the saved declaration, with the exclusive placements that may start. Once
 // the control plane has accepted the node's credential, the method saves the current boot ID, so that
 // those placements may start for the rest of this boot even if the agent restarts.
 func (n *node) declarationToApply() *resource.Declaration {
-	h, boot := n.state, n.link.Moment().Boot
+	h, boot := n.state, n.Clock.Moment().Boot
 	if n.credentialAccepted && len(h.Declaration.Exclusive) > 0 {
 		h.MemberBoot = boot
 		n.saveBestEffort(h)
@@ -64,7 +64,7 @@ func (n *node) markCredentialAccepted() {
 // node's credential. It has the credential checked at once, because the next long poll may not return
 // for a long time.
 func (n *node) startExclusive() {
-	if n.exclusiveMustWait() && n.state.CutOff == "" && n.link.CheckCredential() == nil {
+	if n.exclusiveMustWait() && n.state.CutOff == "" && n.Credentials.CheckCredential() == nil {
 		n.markCredentialAccepted()
 		n.reconcile()
 	}

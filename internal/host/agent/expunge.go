@@ -42,7 +42,7 @@ func (n *node) isTombstone(err error) bool {
 	if !errors.As(err, &p) || !isCredentialRejected(p) {
 		return false
 	}
-	return p.Type == api.TypeExpunged && n.link.Expunged(p.Tombstone)
+	return p.Type == api.TypeExpunged && n.Credentials.Expunged(p.Tombstone)
 }
 
 // askIfExpunged asks the control plane at startup whether this machine was expunged, so that an
@@ -53,7 +53,11 @@ func (n *node) askIfExpunged() {
 	if n.state.Declaration == nil || n.state.CutOff != "" {
 		return
 	}
-	err := n.link.CheckCredential()
+	// If there is nothing to start or change, the answer to the first poll comes soon enough.
+	if !n.ledgerLost && !n.Applier.WouldChange(n.state.ToApply(n.Clock.Moment().Boot)) {
+		return
+	}
+	err := n.Credentials.CheckCredential()
 	n.credentialAccepted = err == nil
 	if n.isTombstone(err) {
 		n.cutOff(err)
@@ -63,20 +67,20 @@ func (n *node) askIfExpunged() {
 // confirmStop tells the control plane that the workloads have stopped, and powers off the
 // machine if the fleet owns it.
 func (n *node) confirmStop() {
-	receipt, err := n.link.ConfirmStopped()
+	receipt, err := n.Credentials.ConfirmStopped()
 	if err == nil && receipt.PowerOff {
-		n.link.Log("powering off, because this machine belongs to the fleet that expunged it")
-		err = n.link.PowerOff()
+		n.Log("powering off, because this machine belongs to the fleet that expunged it")
+		err = n.System.PowerOff()
 	}
 	n.stop.acknowledged = err == nil
 	if n.stop.acknowledged {
 		return
 	}
 	if n.stop.delay == 0 { // log only the first failure
-		n.link.Log("the workloads have stopped, but completing the expunge failed and will be retried: " + err.Error())
+		n.Log("the workloads have stopped, but completing the expunge failed and will be retried: " + err.Error())
 	}
 	n.stop.delay = backoff.Next(n.stop.delay, minConfirmDelay, maxConfirmDelay)
-	n.stop.confirmAt = n.link.Moment().Up + n.stop.delay
+	n.stop.confirmAt = n.Clock.Moment().Up + n.stop.delay
 }
 
 // cutOff handles a verified tombstone, the control plane's signed notice that this
@@ -88,16 +92,16 @@ func (n *node) cutOff(reason error) {
 	n.state.CutOff = cmp.Or(n.state.CutOff, reason.Error())
 	n.state.PendingConfirm = nil
 	if !alreadyCutOff || n.unsaved {
-		err := n.link.Save(n.state)
+		err := n.Store.Save(n.state)
 		n.unsaved = err != nil
 		if err != nil {
-			n.link.Log("cannot record that this machine was expunged, will retry: " + err.Error())
+			n.Log("cannot record that this machine was expunged, will retry: " + err.Error())
 		}
 	}
 	if alreadyCutOff {
 		return
 	}
-	n.link.Log("this machine was permanently cut off from the fleet; " +
+	n.Log("this machine was permanently cut off from the fleet; " +
 		"stopping its workloads, keeping its data and applying no further declarations: " + n.state.CutOff)
 	n.trigger = TriggerCutOff
 }
@@ -109,15 +113,15 @@ func (n *node) stopWork() {
 	if last := n.state.Declaration; last != nil {
 		d.Workloads = last.Workloads
 	}
-	r, err := n.link.Apply(d, TriggerCutOff)
+	r, err := n.Applier.Apply(d, TriggerCutOff)
 	if err != nil {
-		n.link.Log(err.Error())
+		n.Log(err.Error())
 	}
 	failed := isFailedOrUnknown(r.Outcome)
 	n.stop.stopped = err == nil && !failed
 	if failed {
 		// Retry soon, because a replacement on another node may not start before these workloads stop.
-		n.reconcileAt = min(n.reconcileAt, n.link.Moment().Up+workloadRetry)
+		n.reconcileAt = min(n.reconcileAt, n.Clock.Moment().Up+workloadRetry)
 	}
 }
 

@@ -33,88 +33,6 @@ const (
 	commandDelay      = time.Second      // minimum delay between a command and the next poll, so that commands cannot cause a request storm
 )
 
-// A Link gives Run access to the node's state store, its resource drivers and its
-// connection to the control plane. Errors are shown to operators and must not contain
-// secrets.
-type Link interface {
-	Moment() Moment
-	Rand() float64 // in [0, 1)
-	Log(text string)
-	// Pause sleeps for d. It returns an error if the program is asked to stop, or ErrReplaced. Like
-	// Next, it returns early on a local event, such as a disk that disappears.
-	Pause(d time.Duration) error
-	// TakeTrigger returns the trigger, such as TriggerDisk, of a local event that calls for a reconcile, and
-	// then forgets the event. It returns "" if there was none.
-	TakeTrigger() (trigger string)
-
-	// Load returns the last saved state. Save replaces it, and the new state is durable
-	// when Save returns.
-	Load() (PersistedState, error)
-	Save(h PersistedState) error
-	// LedgerLost reports whether the ledger, the agent's record of the resources that it manages on this
-	// machine, is missing or incomplete.
-	LedgerLost() (bool, error)
-	// Apply makes the machine match d.
-	Apply(d *resource.Declaration, trigger string) (resource.Report, error)
-	// SharedCopy returns the version of the node's copy of a shared set (the DNS zone or the
-	// overlay's peers), or zero if the node has no copy.
-	SharedCopy(name string) api.SharedVersion
-	// UpdateShared applies an update to the node's copy of the DNS zone or of the overlay's peer list, and
-	// saves the copy durably. It returns shared.ErrMismatch if the update does not fit the copy.
-	UpdateShared(u api.SharedUpdate) error
-	// ApplyShared writes the node's copy of the DNS zone or of the overlay's peer list, as selected by name,
-	// into the files that d declares for it. See the function ApplyShared. Apply does the same for both.
-	ApplyShared(d *resource.Declaration, name string) error
-	// Updated reports whether another agent version has been installed, and a service manager will start
-	// that version when this process exits.
-	Updated() bool
-	// MarkProven records that this agent version has reached the control plane. If a later
-	// version fails, the node rolls back to this one.
-	MarkProven() error
-	// Reboot starts an orderly reboot and returns without waiting for it.
-	Reboot() error
-	// IsPackageManagerRunning reports whether any program is changing the machine's packages.
-	IsPackageManagerRunning() bool
-	// PowerOff starts an orderly shutdown and returns without waiting for it.
-	PowerOff() error
-	// DeleteIdentity deletes the node's key pair, certificate and credential.
-	DeleteIdentity() error
-
-	// Certify ensures that the node has a valid certificate. Setting the first argument forces a new
-	// certificate, and setting the second forces a new key pair as well.
-	Certify(renew, rekey bool) error
-	// Recover rebuilds the agent's record of the resources that it manages (the ledger) from the control
-	// plane's copy, using only entries that are still accurate. It returns a report line for each entry
-	// that it left out.
-	Recover() ([]resource.Line, error)
-	// Node returns the ID of this node. It is valid after Certify succeeds.
-	Node() string
-	// Expunged reports whether tombstone, a notice that the machine was expunged, was
-	// signed by this node's CA for this node's identity.
-	Expunged(tombstone string) bool
-	// CheckCredential asks the control plane whether it accepts this node's credential. It
-	// gives up after a few seconds.
-	CheckCredential() error
-	// ConfirmStopped tells the control plane that this expunged machine has stopped its workloads. It
-	// authenticates with the node's credential, although that has been revoked.
-	ConfirmStopped() (api.StopReceipt, error)
-	// Describe sends the machine's OS profile to the control plane, and Mirror sends a
-	// copy of the ledger of owned resources. Like Health and Report, they send only
-	// what the control plane lacks; see Uploads.
-	Describe() error
-	Mirror() error
-	// Health sends the control plane any changes in the results of the placements'
-	// health checks, and in the machine's units.
-	Health() error
-	// Probe runs every placement's health check once, so that the next call of Health sends current results.
-	Probe()
-	Report(r resource.Report) error
-	// Next long-polls for a newer declaration, for changes to the DNS zone or the overlay's peer list, and
-	// for commands. The caller fills in the fields CurrentGeneration, Shared and Probed of p, and Next fills
-	// in the rest.
-	Next(p api.LinkPoll) (api.LinkResponse, error)
-}
-
 // ErrRetired means that the node has released all its resources and deleted its
 // identity.
 var ErrRetired = errors.New("this machine was retired and is no longer a node")
@@ -123,7 +41,7 @@ var ErrRetired = errors.New("this machine was retired and is no longer a node")
 // agent must start over with the new credential.
 var ErrReplaced = errors.New("this machine was re-enrolled")
 
-// ErrLost is returned by Link.Apply or Link.Mirror if the agent's record of the resources that it manages
+// ErrLost is returned by Applier.Apply or ControlPlane.Mirror if the agent's record of the resources that it manages
 // (the ledger) was lost while the agent was running. Apply has then changed nothing, unless it was called
 // to revert a declaration that was not confirmed.
 var ErrLost = errors.New("the ledger of managed resources is lost; nothing will be applied until it is recovered from the control plane")
@@ -138,8 +56,8 @@ var ErrUpdated = errors.New("another version of muster-host was installed; exiti
 // credential never changes the machine; only a signed notice that it was expunged (a
 // tombstone) stops its workloads. Run returns when the program is asked to stop, or
 // with ErrRetired, ErrReplaced or ErrUpdated.
-func Run(l Link) error {
-	n := &node{link: l, shared: map[string]*sharedProgress{}}
+func Run(e Environment) error {
+	n := &node{Environment: e, shared: map[string]*sharedProgress{}}
 	for _, name := range resource.SharedSets {
 		n.shared[name] = new(sharedProgress)
 	}
@@ -155,7 +73,7 @@ func Run(l Link) error {
 // A node holds the state of Run between iterations. Its fields that end in At are points in time,
 // given as durations since the machine's boot.
 type node struct {
-	link       Link
+	Environment
 	state      PersistedState
 	unsaved    bool   // state has not been written to disk yet
 	loadError  string // why the saved state cannot be read
@@ -177,7 +95,8 @@ type node struct {
 
 	// Reporting to the control plane.
 	report        *resource.Report // report awaiting delivery
-	unrecovered   []resource.Line  // resources that Link.Recover left out, until a delivered report has named them
+	skippedReport *resource.Report // the latest report, if it was not sent because the control plane probably has it
+	unrecovered   []resource.Line  // resources that ControlPlane.Recover left out, until a delivered report has named them
 	lastRejection string           // the reason that the agent last reported for rejecting a declaration
 	probeWanted   bool             // the control plane asked for a probe of the placements' health
 
@@ -189,22 +108,22 @@ type node struct {
 	recertify          bool          // the next poll must first get a new certificate
 	rekey              bool          // the next poll must first create a new key pair
 	credentialAccepted bool          // the control plane has accepted the credential since this process started
-	markedProven       bool          // this process has called Link.MarkProven
+	markedProven       bool          // this process has called System.MarkProven
 }
 
 // loadState reads the agent's saved state, and checks whether its record of managed resources (the ledger)
 // is lost. Until loadState succeeds, the node applies and accepts no declaration. The unread state may say
 // that a declaration awaits confirmation and must otherwise be reverted, and the agent must not lose that.
 func (n *node) loadState() {
-	saved, err := n.link.Load()
+	saved, err := n.Store.Load()
 	lost := false
 	if err == nil {
-		lost, err = n.link.LedgerLost()
+		lost, err = n.Applier.LedgerLost()
 	}
 	if err != nil {
 		reason := fmt.Sprintf("cannot read the agent's state, so nothing will be applied: %v", err)
 		if n.loadError != reason {
-			n.link.Log(reason)
+			n.Log(reason)
 			r := n.failedReport(resource.Report{Trigger: triggerStart}, reason)
 			n.report = &r
 		}
@@ -216,10 +135,10 @@ func (n *node) loadState() {
 	n.loadError = ""
 	n.trigger = triggerStart
 	if n.state.CutOff != "" {
-		n.link.Log("not applying declarations: " + n.state.CutOff)
+		n.Log("not applying declarations: " + n.state.CutOff)
 	}
 	if n.ledgerLost && n.state.Declaration != nil {
-		n.link.Log(ErrLost.Error())
+		n.Log(ErrLost.Error())
 	}
 }
 
@@ -229,13 +148,13 @@ func (n *node) runOnce() error {
 		n.loadState()
 	}
 	if n.unsaved {
-		n.unsaved = n.link.Save(n.state) != nil
+		n.unsaved = n.Store.Save(n.state) != nil
 	}
 	// A declaration can require confirmation: the agent must reach the control plane within a set time
 	// after applying it. Revert such a declaration if the time has run out. A newly received declaration
 	// is always applied once first, even if saving it has used up the time.
 	pending := n.state.PendingConfirm
-	if pending != nil && pending.Remaining(n.link.Moment()) <= 0 && !n.awaitsFirstApply {
+	if pending != nil && pending.Remaining(n.Clock.Moment()) <= 0 && !n.awaitsFirstApply {
 		if pending.Applied && !n.triedToConfirm {
 			// Poll once before reverting. The time may have run out only because the machine was off.
 			n.pollAt = 0
@@ -243,16 +162,16 @@ func (n *node) runOnce() error {
 			n.revert(n.state.revertsForLostConnection())
 		}
 	}
-	if t := n.link.TakeTrigger(); t != "" && n.trigger == "" {
+	if t := n.Applier.TakeTrigger(); t != "" && n.trigger == "" {
 		n.trigger = t
 	}
-	if n.trigger != "" || n.link.Moment().Up >= n.reconcileAt {
+	if n.trigger != "" || n.Clock.Moment().Up >= n.reconcileAt {
 		n.reconcile()
 	}
-	if n.stop.needsConfirmation() && n.link.Moment().Up >= n.stop.confirmAt {
+	if n.stop.needsConfirmation() && n.Clock.Moment().Up >= n.stop.confirmAt {
 		n.confirmStop()
 	}
-	if n.link.Moment().Up >= n.pollAt {
+	if n.Clock.Moment().Up >= n.pollAt {
 		n.loadShared() // write the saved DNS zone and overlay peers to their files, if that is still due
 		if err := n.poll(); err != nil {
 			return err
@@ -262,7 +181,7 @@ func (n *node) runOnce() error {
 		}
 	}
 	if wait := n.idleTime(); wait > 0 {
-		return n.link.Pause(wait)
+		return n.Clock.Pause(wait)
 	}
 	return nil
 }
@@ -274,12 +193,12 @@ func (n *node) wasUpdated() bool {
 		return false
 	}
 	n.updateCheckDue = false
-	return n.link.Updated()
+	return n.System.Updated()
 }
 
 // idleTime returns the time until the next work is due.
 func (n *node) idleTime() time.Duration {
-	now := n.link.Moment()
+	now := n.Clock.Moment()
 	wait := n.pollAt - now.Up
 	if n.trigger != "" {
 		return 0
@@ -299,7 +218,7 @@ func (n *node) save(h PersistedState) error {
 	if h.Equal(n.state) {
 		return nil
 	}
-	if err := n.link.Save(h); err != nil {
+	if err := n.Store.Save(h); err != nil {
 		return fmt.Errorf("cannot save the declaration from the control plane: %w", err)
 	}
 	n.state, n.unsaved = h, false
@@ -310,7 +229,7 @@ func (n *node) save(h PersistedState) error {
 // iteration of the main loop retries the write.
 func (n *node) saveBestEffort(h PersistedState) {
 	if err := n.save(h); err != nil {
-		n.link.Log(err.Error())
+		n.Log(err.Error())
 		n.state, n.unsaved = h, true
 	}
 }
@@ -336,8 +255,8 @@ func (n *node) reconcile() {
 	case n.state.Declaration == nil:
 		// There is nothing to apply. An empty report is still needed to answer an operator's request,
 		// and to tell the control plane when a rollback of the agent begins or ends.
-		if _, rolledBack := n.rollback(); rolledBack || trigger == resource.TriggerRequested {
-			now := n.link.Moment().Wall
+		if _, rolledBack := n.System.Rollback(); rolledBack || trigger == resource.TriggerRequested {
+			now := n.Clock.Moment().Wall
 			n.report = &resource.Report{Trigger: trigger, Started: now, Finished: now, Version: api.Build, Outcome: resource.OutcomeOK}
 		}
 		return
@@ -349,7 +268,7 @@ func (n *node) reconcile() {
 func (n *node) scheduleReconcile() {
 	n.trigger = ""
 	n.awaitsFirstApply = false
-	n.reconcileAt = n.link.Moment().Up + withJitter(reconcileInterval, n.link.Rand())
+	n.reconcileAt = n.Clock.Moment().Up + withJitter(reconcileInterval, n.Clock.Rand())
 }
 
 // apply applies the saved declaration and queues the report. If the declaration awaits confirmation,
@@ -366,7 +285,7 @@ func (n *node) apply(trigger string) {
 		d = withNetworkFirst(d)
 	}
 	if pending := n.state.PendingConfirm; pending != nil && d.Confirm == "" {
-		// Setting Confirm on a copy of the declaration makes the Link open a new connection to the control
+		// Setting Confirm on a copy of the declaration makes the agent open a new connection to the control
 		// plane. The old connection would prove nothing, because it may survive a change that blocks new ones.
 		d = new(*d)
 		d.Confirm = pending.Within.String()
@@ -376,13 +295,13 @@ func (n *node) apply(trigger string) {
 		d.GiveUp = n.giveUp
 	}
 
-	r, err := n.link.Apply(d, trigger)
+	r, err := n.Applier.Apply(d, trigger)
 	if errors.Is(err, ErrLost) {
 		n.markLedgerLost()
 		return
 	}
 	if err != nil {
-		n.link.Log(err.Error())
+		n.Log(err.Error())
 		r.Trigger = trigger
 		r = n.failedReport(r, err.Error())
 	}
@@ -405,7 +324,7 @@ func (n *node) apply(trigger string) {
 	}
 	next := n.state
 	next.PendingConfirm = new(*pending)
-	next.PendingConfirm.Since = n.link.Moment()
+	next.PendingConfirm.Since = n.Clock.Moment()
 	next.PendingConfirm.Applied = true
 	n.triedToConfirm = false
 	// If the save fails, the state on disk keeps a confirmation period that began before the apply. After a
@@ -443,10 +362,10 @@ func (n *node) queueReport(r resource.Report) {
 // markLedgerLost makes the agent recover its ledger of owned resources from the control
 // plane before doing anything else.
 func (n *node) markLedgerLost() {
-	n.link.Log(ErrLost.Error())
+	n.Log(ErrLost.Error())
 	n.ledgerLost = true
 	n.clean = false
-	n.pollAt = n.link.Moment().Up + commandDelay
+	n.pollAt = n.Clock.Moment().Up + commandDelay
 }
 
 // scheduleRetry records which resources failed in an apply. If a workload or the network failed, it
@@ -469,5 +388,5 @@ func (n *node) scheduleRetry(r resource.Report) {
 		return
 	}
 	n.retryDelay = backoff.Next(n.retryDelay, workloadRetry, reconcileInterval)
-	n.reconcileAt = min(n.reconcileAt, n.link.Moment().Up+n.retryDelay)
+	n.reconcileAt = min(n.reconcileAt, n.Clock.Moment().Up+n.retryDelay)
 }

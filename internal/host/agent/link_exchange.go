@@ -1,8 +1,10 @@
 package agent
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -14,26 +16,33 @@ import (
 // poll sends pending reports, long-polls the control plane, handles the response and schedules the
 // next poll. It returns only the errors that end Run.
 func (n *node) poll() error {
-	began := n.link.Moment().Up // times here are measured as uptime
+	began := n.Clock.Moment().Up // times here are measured as uptime
 	response, err := n.exchange()
 	if errors.Is(err, ErrLost) {
 		n.markLedgerLost()
 		return nil
 	}
 	if err != nil {
-		return n.handleFailure(err, n.link.Moment().Up-began)
+		return n.handleFailure(err, n.Clock.Moment().Up-began)
 	}
 	if n.failures > 0 {
-		n.link.Log("reconnected to the control plane")
+		n.Log("reconnected to the control plane")
+	}
+	if len(response.Missing) > 0 { // upload what the control plane lacks, and poll again at once
+		if slices.Contains(response.Missing, api.ReportDocument) {
+			n.report = cmp.Or(n.report, n.skippedReport)
+		}
+		n.failures = 0
+		return nil
 	}
 	if n.reconcileOnConnect {
 		n.trigger = triggerReconnect
 	}
 	n.failures = 0
 	n.reconcileOnConnect = false
-	n.pollAt = n.link.Moment().Up + ScheduleHeartbeat(response.NextSeconds, nil, 0, n.link.Rand()).After
+	n.pollAt = n.Clock.Moment().Up + ScheduleHeartbeat(response.NextSeconds, nil, 0, n.Clock.Rand()).After
 	if n.loadError != "" { // the saved state is unreadable, so ignore the response and poll rarely
-		n.pollAt = n.link.Moment().Up + maxBackoff
+		n.pollAt = n.Clock.Moment().Up + maxBackoff
 		return nil
 	}
 
@@ -43,7 +52,7 @@ func (n *node) poll() error {
 	}
 	if response.Probe {
 		n.probeWanted = true
-		n.pollAt = n.link.Moment().Up
+		n.pollAt = n.Clock.Moment().Up
 	}
 	if d := response.Declaration; d != nil {
 		n.handleDeclaration(*d)
@@ -65,13 +74,13 @@ func (n *node) poll() error {
 // of resources that the agent manages) if that is lost, uploads whatever the control plane lacks, and
 // finally long-polls for news. If exchange skips the long poll, it returns an empty response.
 func (n *node) exchange() (response api.LinkResponse, err error) {
-	if err := n.link.Certify(n.recertify, n.rekey); err != nil {
+	if err := n.Credentials.Certify(n.recertify, n.rekey); err != nil {
 		return response, err
 	}
 	n.recertify, n.rekey = false, false
 	n.dropForeignState()
 	if n.ledgerLost {
-		if n.unrecovered, err = n.link.Recover(); err != nil {
+		if n.unrecovered, err = n.ControlPlane.Recover(); err != nil {
 			return response, err
 		}
 		n.ledgerLost = false
@@ -84,21 +93,18 @@ func (n *node) exchange() (response api.LinkResponse, err error) {
 
 	// Send health first: the control plane must learn that the earlier health results
 	// are stale before it learns that the apply succeeded.
-	if err := n.ignoreRejection(n.link.Health()); err != nil {
+	if err := n.ignoreRejection(n.ControlPlane.Health()); err != nil {
 		return response, err
 	}
 	reported := n.report != nil
 	if reported {
-		n.report.AgentRollback, _ = n.rollback() // says whether an update of the agent was rolled back
-		if err := n.ignoreRejection(n.link.Report(*n.report)); err != nil {
+		if err := n.sendReport(); err != nil {
 			return response, err
 		}
-		n.report, n.unrecovered = nil, nil
-		n.markConnected()
 	}
 	if n.loadError == "" {
 		// Upload the control plane's copy of the ledger.
-		if err := n.ignoreRejection(n.link.Mirror()); err != nil {
+		if err := n.ignoreRejection(n.ControlPlane.Mirror()); err != nil {
 			return response, err
 		}
 	}
@@ -106,7 +112,7 @@ func (n *node) exchange() (response api.LinkResponse, err error) {
 		return response, n.finishRetirement()
 	}
 	// Upload the profile of the machine's operating system.
-	if err := n.ignoreRejection(n.link.Describe()); err != nil {
+	if err := n.ignoreRejection(n.ControlPlane.Describe()); err != nil {
 		return response, err
 	}
 
@@ -122,11 +128,35 @@ func (n *node) exchange() (response api.LinkResponse, err error) {
 	if err := n.answerProbe(&p); err != nil {
 		return response, err
 	}
-	if response, err = n.link.Next(p); err != nil {
+	if response, err = n.ControlPlane.Next(p); err != nil {
 		return response, err
 	}
+	n.probeWanted = p.Probed && len(response.Missing) > 0 // the control plane has ignored the answer
 	n.markConnected()
 	return response, nil
+}
+
+// sendReport delivers the pending report, unless the control plane probably has it already.
+func (n *node) sendReport() error {
+	r := n.report
+	r.AgentRollback, _ = n.System.Rollback() // says whether an update of the agent was rolled back
+	// A report that completes a command is news even if it is unchanged, and that of a failure is sent with
+	// the latest log lines. A report cannot wait for the long poll if it confirms a declaration, or if
+	// the agent is about to exit for an update.
+	completesCommand := r.Trigger == resource.TriggerRequested || r.Trigger == resource.TriggerRetire
+	cannotWait := n.state.PendingConfirm != nil || r.Restarting
+	mustSend := completesCommand || r.Outcome == resource.OutcomeFailed || cannotWait
+	skipped, err := n.ControlPlane.Report(*r, mustSend)
+	if err := n.ignoreRejection(err); err != nil {
+		return err
+	}
+	n.report, n.skippedReport, n.unrecovered = nil, nil, nil
+	if skipped {
+		n.skippedReport = r
+	} else {
+		n.markConnected()
+	}
+	return nil
 }
 
 // answerProbe runs the placements' health checks and uploads the results, if the control plane has asked
@@ -136,8 +166,8 @@ func (n *node) answerProbe(p *api.LinkPoll) error {
 		return nil
 	}
 	n.probeWanted = false
-	n.link.Probe()
-	if err := n.link.Health(); err != nil {
+	n.ControlPlane.Probe()
+	if err := n.ControlPlane.Health(); err != nil {
 		return n.ignoreRejection(err)
 	}
 	p.Probed = true
@@ -147,12 +177,12 @@ func (n *node) answerProbe(p *api.LinkPoll) error {
 // dropForeignState discards the agent's saved declaration and state if they belong to another node
 // than its credential does. That happens when the machine has been given a different node's credential.
 func (n *node) dropForeignState() {
-	saved, nodeID := n.state, n.link.Node()
+	saved, nodeID := n.state, n.Credentials.Node()
 	if saved.Node == nodeID || nodeID == "" || n.loadError != "" {
 		return
 	}
 	if saved.Node != "" {
-		n.link.Log(fmt.Sprintf("the saved declaration belongs to node %s, but this machine is now node %s; "+
+		n.Log(fmt.Sprintf("the saved declaration belongs to node %s, but this machine is now node %s; "+
 			"discarding it and requesting a new one", saved.Node, nodeID))
 		saved, n.report = PersistedState{}, nil
 	}
@@ -164,15 +194,15 @@ func (n *node) dropForeignState() {
 // of a report, so that the agent still receives declarations. It returns all other
 // errors.
 func (n *node) ignoreRejection(err error) error {
-	if !isRejection(err) {
+	if !IsRejection(err) {
 		return err
 	}
-	n.link.Log("the control plane rejected a report from this machine: " + err.Error())
+	n.Log("the control plane rejected a report from this machine: " + err.Error())
 	return nil
 }
 
-// isRejection reports whether the control plane has rejected the content of a request.
-func isRejection(err error) bool {
+// IsRejection reports whether the control plane has rejected the content of a request.
+func IsRejection(err error) bool {
 	var p *api.Problem
 	if !errors.As(err, &p) || isCredentialRejected(p) {
 		return false
@@ -200,8 +230,8 @@ func (n *node) markConnected() {
 	}
 	if !n.markedProven {
 		n.markedProven = true
-		if err := n.link.MarkProven(); err != nil {
-			n.link.Log("cannot save this version as the rollback target: " + err.Error())
+		if err := n.System.MarkProven(); err != nil {
+			n.Log("cannot save this version as the rollback target: " + err.Error())
 		}
 	}
 	n.saveBestEffort(n.state.Confirmed())
@@ -220,7 +250,7 @@ func (n *node) handleFailure(err error, elapsed time.Duration) error {
 		// The final report of the retirement can no longer be delivered, so do not wait for that.
 		return n.finishRetirement()
 	}
-	retry := ScheduleHeartbeat(0, err, n.failures, n.link.Rand())
+	retry := ScheduleHeartbeat(0, err, n.failures, n.Clock.Rand())
 
 	// A control plane that is busy or limits the node's rate is reachable, so that is no failure.
 	busy := problem != nil && problem.Type == api.TypeBusy
@@ -244,15 +274,15 @@ func (n *node) handleFailure(err error, elapsed time.Duration) error {
 	}
 	// If the last change is reverted unless the control plane answers by a deadline, fit the retry to it.
 	if pending := n.state.PendingConfirm; pending != nil {
-		retry.After = pending.retryDelay(n.link.Moment(), retry.After, elapsed)
+		retry.After = pending.retryDelay(n.Clock.Moment(), retry.After, elapsed)
 	}
 	n.triedToConfirm = true
 	n.recertify = recertify
-	n.pollAt = n.link.Moment().Up + retry.After
+	n.pollAt = n.Clock.Moment().Up + retry.After
 	if expunged {
 		n.cutOff(err) // record the expunge, and stop the node's workloads
 	} else if retry.Message != "" {
-		n.link.Log(retry.Message)
+		n.Log(retry.Message)
 	}
 	return nil
 }

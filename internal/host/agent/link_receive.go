@@ -10,7 +10,7 @@ import (
 
 // handleDeclaration accepts and saves a declaration from the control plane, and schedules its apply.
 func (n *node) handleDeclaration(d resource.Declaration) {
-	next, err := n.state.Accept(d, n.link.Moment())
+	next, err := n.state.Accept(d, n.Clock.Moment())
 	if err != nil {
 		n.reportRejection(d.Generation, err)
 		return
@@ -46,7 +46,7 @@ func (n *node) reportRejection(generation int64, reason error) {
 		return
 	}
 	n.lastRejection = reason.Error()
-	n.link.Log(n.lastRejection)
+	n.Log(n.lastRejection)
 	r := n.failedReport(resource.Report{Generation: generation, Trigger: triggerDeclaration}, n.lastRejection)
 	n.state.annotate(&r) // adds the reverted changes and the withheld access
 	n.report = &r
@@ -55,7 +55,7 @@ func (n *node) reportRejection(generation int64, reason error) {
 // failedReport marks the apply report r as failed and adds a line with the reason, so
 // that local problems such as a full disk are visible on the control plane.
 func (n *node) failedReport(r resource.Report, reason string) resource.Report {
-	r.Finished = n.link.Moment().Wall
+	r.Finished = n.Clock.Moment().Wall
 	r.Version = api.Build
 	r.Outcome = resource.OutcomeFailed
 	if r.Started.IsZero() {
@@ -87,19 +87,19 @@ func (n *node) handleCommand(kind api.CommandKind) {
 			return
 		}
 		// A reboot would leave packages half installed. The command arrives again with the next poll.
-		if kind == api.CommandRebootDrained && n.link.IsPackageManagerRunning() {
-			n.link.Log("the reboot waits for the package manager to finish")
+		if kind == api.CommandRebootDrained && n.System.IsPackageManagerRunning() {
+			n.Log("the reboot waits for the package manager to finish")
 			return
 		}
-		if err := n.link.Reboot(); err != nil {
-			n.link.Log("cannot reboot as requested: " + err.Error())
+		if err := n.System.Reboot(); err != nil {
+			n.Log("cannot reboot as requested: " + err.Error())
 			return
 		}
-		n.link.Log("rebooting at an operator's request")
+		n.Log("rebooting at an operator's request")
 		n.rebooting = true
 	default:
-		n.link.Log(fmt.Sprintf("ignoring command %q from the control plane: this version does not support it", kind))
+		n.Log(fmt.Sprintf("ignoring command %q from the control plane: this version does not support it", kind))
 		return
 	}
-	n.pollAt = min(n.pollAt, n.link.Moment().Up+commandDelay)
+	n.pollAt = min(n.pollAt, n.Clock.Moment().Up+commandDelay)
 }

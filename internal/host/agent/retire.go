@@ -100,7 +100,7 @@ func configuresNetwork(ref resource.Ref) bool {
 // resource that could not be released.
 func (n *node) finishRetirement() error {
 	failure := n.releaseDeferred()
-	if err := n.link.DeleteIdentity(); err != nil {
+	if err := n.Credentials.DeleteIdentity(); err != nil {
 		return fmt.Errorf("this machine was retired, but its identity cannot be deleted: %w", err)
 	}
 	if failure != nil {
@@ -115,7 +115,7 @@ func (n *node) releaseDeferred() error {
 	if !n.hasDeferred {
 		return nil
 	}
-	r, err := n.link.Apply(n.state.Declaration, triggerLeave)
+	r, err := n.Applier.Apply(n.state.Declaration, triggerLeave)
 	for _, l := range r.Lines {
 		if isFailedOrUnknown(l.Outcome) {
 			err = errors.Join(err, fmt.Errorf("%s: %s", l.Ref, l.Reason))

@@ -295,7 +295,7 @@ func (h PersistedState) nextRetry() int {
 func (n *node) revert(reverts []resource.Revert) {
 	n.saveBestEffort(n.state.reverting(reverts)) // the machine must reconnect even if the save fails
 	for _, r := range reverts {
-		n.link.Log(fmt.Sprintf("declaration %d: %s", n.state.Newest, r))
+		n.Log(fmt.Sprintf("declaration %d: %s", n.state.Newest, r))
 	}
 	n.scheduleReconcile()
 	n.apply(resource.TriggerRevert)
@@ -315,11 +315,11 @@ func (n *node) retryRevert() {
 	h.Reverts = slices.Delete(slices.Clone(h.Reverts), i, i+1)
 	h = h.withDeclaration(h.Sent(), before)
 	within := cmp.Or(h.Sent().ConfirmTimeout(), resource.NetworkConfirm)
-	h.PendingConfirm = &PendingConfirm{Before: before, Within: within, Since: n.link.Moment(), Retry: true}
+	h.PendingConfirm = &PendingConfirm{Before: before, Within: within, Since: n.Clock.Moment(), Retry: true}
 	// The change must not be applied unless PendingConfirm is durable. Otherwise the agent would not
 	// revert it after a crash.
 	if err := n.save(h); err != nil {
-		n.link.Log(err.Error())
+		n.Log(err.Error())
 		return
 	}
 	n.scheduleFirstApply()

@@ -41,15 +41,15 @@ func (n *node) receiveShared(u api.SharedUpdate) {
 	if p == nil {
 		return // a newer control plane has sent a set that this version does not know
 	}
-	isFirstCopy := n.link.SharedCopy(u.Name).Version == 0
-	err := n.link.UpdateShared(u)
+	isFirstCopy := n.Store.SharedCopy(u.Name).Version == 0
+	err := n.Store.UpdateShared(u)
 	p.needsSnapshot = errors.Is(err, shared.ErrMismatch)
 	if p.needsSnapshot {
 		err = nil // the next poll asks for the whole set
 	}
 	n.noteError(&p.saveError, err, "cannot save version %d of %s", u.Version, u.Name)
 	if err != nil {
-		n.pollAt = n.link.Moment().Up + sharedRetryDelay
+		n.pollAt = n.Clock.Moment().Up + sharedRetryDelay
 		return
 	}
 	if u.Name == resource.SharedPeers {
@@ -71,19 +71,19 @@ func (n *node) loadShared() {
 	}
 	// In reverse order the overlay's peers come first. They are more urgent, since a peer may be revoked.
 	for _, name := range slices.Backward(resource.SharedSets) {
-		p, version := n.shared[name], n.link.SharedCopy(name).Version
-		switch began := n.link.Moment().Up; {
+		p, version := n.shared[name], n.Store.SharedCopy(name).Version
+		switch began := n.Clock.Moment().Up; {
 		case !n.state.Declaration.NamesSharedSet(name):
 			p.loaded, p.loadError, p.saveError = 0, "", ""
 		case version == 0:
 			p.loaded, p.loadError = 0, ""
 		case version != p.loaded && began >= p.loadAt:
-			err := n.link.ApplyShared(n.state.Declaration, name)
+			err := n.Applier.ApplyShared(n.state.Declaration, name)
 			n.noteError(&p.loadError, err, "cannot load version %d of %s", version, name)
 			if err == nil {
 				p.loaded = version
 			} else {
-				now := n.link.Moment().Up
+				now := n.Clock.Moment().Up
 				p.loadAt = now + min(slowFailurePause*(now-began), reconcileInterval)
 			}
 		}
@@ -97,7 +97,7 @@ func (n *node) noteError(last *string, err error, format string, args ...any) {
 		*last = ""
 	} else if text := fmt.Sprintf(format, args...) + ": " + err.Error(); text != *last {
 		*last = text
-		n.link.Log(text)
+		n.Log(text)
 	}
 }
 
@@ -106,7 +106,7 @@ func (n *node) noteError(last *string, err error, format string, args ...any) {
 func (n *node) sharedCopies() (all api.SharedCopies) {
 	for _, name := range resource.SharedSets {
 		p, c := n.shared[name], all.Of(name)
-		c.SharedVersion = n.link.SharedCopy(name)
+		c.SharedVersion = n.Store.SharedCopy(name)
 		c.Loaded = p.loaded
 		if p.needsSnapshot {
 			c.Digest = "" // makes the control plane send the whole set

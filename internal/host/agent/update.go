@@ -47,20 +47,6 @@ func (b RolledBack) InEffect(runningDigest, installedPackage string) *resource.A
 	return &resource.AgentRollback{Version: b.Package, Reason: b.Reason, At: b.At}
 }
 
-// A RollbackReader is a Link that can tell whether an update of the agent was rolled back.
-type RollbackReader interface {
-	// Rollback returns the rollback that is in effect, or nil. The second result reports whether any
-	// update was ever rolled back on this machine.
-	Rollback() (current *resource.AgentRollback, ever bool)
-}
-
-func (n *node) rollback() (current *resource.AgentRollback, ever bool) {
-	if r, ok := n.link.(RollbackReader); ok {
-		return r.Rollback()
-	}
-	return nil, false
-}
-
 // A Verdict says whether the installed agent version may stay or must be rolled back.
 type Verdict int
 

@@ -998,7 +998,7 @@ CREATE TABLE node_reports (
 -- Each agent's latest report of its owned resources, system profile, software and placement health.
 CREATE TABLE node_mirrors (
     node_id     text NOT NULL REFERENCES nodes (node_id),
-    kind        text NOT NULL CHECK (kind IN ('owned', 'profile', 'software', 'health', 'services', 'services_before')),
+    kind        text NOT NULL CHECK (kind IN ('owned', 'profile', 'software', 'health', 'services', 'services_before', 'hardware')),
     reported_at bigint NOT NULL,
     digest      bytea NOT NULL,
     outline     text NOT NULL DEFAULT '', -- the part of the document that planning reads, or empty

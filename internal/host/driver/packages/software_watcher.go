@@ -85,15 +85,9 @@ func (w *Watcher) Request(refresh bool) {
 	w.Poll()
 }
 
-// Take moves a new result to s, and reports whether there was one. The result has only the summary, and
-// no list of packages, if the packages have not changed.
-func (w *Watcher) Take(s *api.Software) bool {
-	result := w.result.Swap(nil)
-	if result != nil {
-		*s = *result
-	}
-	return result != nil
-}
+// Take returns a new result, or nil if there is none. The result has only the summary, and no list of
+// packages, if the packages have not changed.
+func (w *Watcher) Take() *api.Software { return w.result.Swap(nil) }
 
 // check does the work that is due, and reports whether there is a new result.
 func (w *Watcher) check(ctx context.Context, now time.Time) bool {
