@@ -155,11 +155,11 @@ func (b *testHost) signNewIdentity(by *client.Client) credential.Identity {
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	q, err := newCertificateRequest(id)
+	csr, err := id.Request()
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	c, err := by.LinkCertificate(b.t.Context(), q)
+	c, err := by.LinkCertificate(b.t.Context(), api.CertificateRequest{CSR: csr})
 	if err != nil {
 		b.t.Fatal(err)
 	}

@@ -20,7 +20,7 @@ func TestHotPluggedDiskIsNoticed(t *testing.T) {
 	}
 	var w diskWatcher
 	woken := make(chan struct{}, 1)
-	w.start(t.Context(), &hardware.System{Sys: os.DirFS(sys), Proc: os.DirFS(sys), Root: sys, Dev: sys}, func() { notify(woken) }, block)
+	w.start(t.Context(), &hardware.System{Sys: os.DirFS(sys), Proc: os.DirFS(sys), Root: sys, Dev: sys}, func() { notify(woken) }, func() {}, block)
 	for _, move := range [][2]string{{outside, block + "/sdb"}, {block + "/sdb", outside}} {
 		if err := os.Rename(move[0], move[1]); err != nil {
 			t.Fatal(err)
@@ -40,7 +40,7 @@ func TestPollNoticesChangeWithoutAnEvent(t *testing.T) {
 	sys := t.TempDir()
 	var w diskWatcher
 	woken := make(chan struct{}, 1)
-	w.start(t.Context(), &hardware.System{Sys: os.DirFS(sys), Proc: os.DirFS(sys), Root: sys, Dev: sys}, func() { notify(woken) })
+	w.start(t.Context(), &hardware.System{Sys: os.DirFS(sys), Proc: os.DirFS(sys), Root: sys, Dev: sys}, func() { notify(woken) }, func() {})
 	if err := errors.Join(os.MkdirAll(sys+"/block/sdb/device", 0o755), os.WriteFile(sys+"/block/sdb/size", []byte("2048"), 0o644)); err != nil {
 		t.Fatal(err)
 	}

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -178,11 +177,7 @@ func TestWatchSeesDisks(t *testing.T) {
 	}
 	there = "gone"
 	w.probeOnce(context.Background())
-	select {
-	case <-w.updates:
-	case <-time.After(testbed.Patience):
-		t.Fatal("nobody is woken")
-	}
+	testbed.WaitFor(t, "the main loop to be woken", w.updates.Take)
 	if a, b := w.takeTrigger(), w.takeTrigger(); a != "disk" || b != "" {
 		t.Errorf("got triggers %q, then %q", a, b)
 	}

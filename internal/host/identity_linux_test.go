@@ -1,63 +1,113 @@
 package host
 
 import (
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
 	"muster.internal/api"
-	"muster.internal/client"
+	"muster.internal/api/resource"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
-	"muster.internal/internal/host/burnjob"
-	"muster.internal/internal/host/erasejob"
-	"muster.internal/internal/host/logstream"
-	"muster.internal/internal/host/patchjob"
+	"muster.internal/internal/host/nodeclient"
 	"muster.internal/internal/host/state"
 )
 
-// newLink returns a certified link for the enrolled machine, for the test to drive
-// directly.
-func (b *testHost) newLink() (*link, *strings.Builder) {
-	b.t.Helper()
-	output := new(strings.Builder)
-	l := &link{
-		ctx: b.t.Context(), stop: func() {}, e: &env{out: output, err: output}, dir: b.state, checkpoint: credential.LoadCheckpoint(b.state),
-		subsystems: subsystems{monitor: newMonitor("", nil), logs: logstream.NewServer(b.t.Context(), nil)},
-	}
-	l.patches = patchjob.NewRunner(l.ctx, l.patch, l.Log)
-	l.burnIn = burnjob.NewRunner(l.ctx, nil, l.Log)
-	l.erasures = erasejob.NewRunner(l.ctx, erasingMachine{l}, erasejob.DefaultInterval)
-	var errs [3]error
-	l.credential, errs[0] = credential.Load(credentialFile(b.state))
-	l.identity, errs[1] = loadOrCreateIdentity(b.state)
-	l.keyClient, errs[2] = client.New(l.credential.URL, l.credential.APIKey, client.Trust{CA: []byte(l.credential.CA)})
-	if err := errors.Join(errs[:]...); err != nil {
-		b.t.Fatal(err)
-	}
-	b.t.Cleanup(func() { l.disconnect(); l.keyClient.Close() })
-	b.t.Cleanup(l.startQuorum())
-	if err := l.Certify(false, false); err != nil {
-		b.t.Fatal(err)
-	}
-	return l, output
+// A drivenNode is the agent of an enrolled machine without its main loop, for a test to drive directly.
+type drivenNode struct {
+	*nodeclient.Client
+	machine *link
+	output  *strings.Builder
 }
 
-// linkAwaitingRekey returns the link of a node with a pending rekey command.
-func (p *realPlane) linkAwaitingRekey(b *testHost) (*link, *strings.Builder) {
+// A hurriedClock shortens every sleep to a millisecond.
+type hurriedClock struct{ nodeclient.SystemClock }
+
+func (c hurriedClock) Sleep(ctx context.Context, _ time.Duration) error {
+	return c.SystemClock.Sleep(ctx, time.Millisecond)
+}
+
+// A slowMachine calls a function in place of each apply.
+type slowMachine struct {
+	*link
+	during func()
+}
+
+func (m slowMachine) Apply(*resource.Declaration, string) (resource.Report, error) {
+	m.during()
+	return resource.Report{}, nil
+}
+
+// Health reports a running guest for the placement with the ID "guest".
+func (m slowMachine) Health() ([]api.PlacementHealth, bool) {
+	all, complete := m.link.Health()
+	for i := range all {
+		if all[i].ID == "guest" {
+			all[i].Guest = &resource.GuestStatus{State: resource.GuestRunning}
+		}
+	}
+	return all, complete
+}
+
+// openNode returns the agent of the enrolled machine, which has not connected yet. Its only subsystem is
+// the trust quorum. If duringApply is not nil, it replaces the machine's applies.
+func (b *testHost) openNode(duringApply func()) drivenNode {
+	b.t.Helper()
+	c, err := credential.Load(credentialFile(b.state))
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	output := new(strings.Builder)
+	l := &link{
+		ctx: b.t.Context(), stop: func() {}, e: &env{out: output, err: output}, dir: b.state, apiKey: c.APIKey,
+		subsystems: subsystems{monitor: newMonitor("", nil)},
+	}
+	addresses, err := l.e.learnAddresses(b.state, c)
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	config := nodeclient.Config{
+		Addresses: addresses, Clock: hurriedClock{l.clock().SystemClock}, Store: l, Machine: l, Log: l.Log,
+		Subsystems: []nodeclient.Subsystem{l.startQuorum()},
+	}
+	if duringApply != nil {
+		config.Machine = slowMachine{l, duringApply}
+	}
+	nodeClient, err := nodeclient.New(l.ctx, config)
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	b.t.Cleanup(nodeClient.Close)
+	return drivenNode{nodeClient, l, output}
+}
+
+// certifiedNode is like openNode, and also gets a certificate.
+func (b *testHost) certifiedNode(duringApply func()) drivenNode {
+	b.t.Helper()
+	n := b.openNode(duringApply)
+	if err := n.Certify(false, false); err != nil {
+		b.t.Fatal(err)
+	}
+	return n
+}
+
+// nodeAwaitingRekey returns a node with a pending rekey command.
+func (p *realPlane) nodeAwaitingRekey(b *testHost) drivenNode {
 	p.Helper()
 	id := p.enrollNode(b)
 	p.declare(b, id, oneFile)
-	l, output := b.newLink()
-	if err := l.Mirror(); err != nil {
+	n := b.certifiedNode(nil)
+	if _, err := n.Next(api.LinkPoll{}); err != nil {
 		p.Fatal(err)
 	}
 	p.SendNodeCommand(id, api.CommandRekey)
-	return l, output
+	return n
 }
 
 // After re-enrolling with another control plane, the agent does nothing more for the
@@ -65,17 +115,23 @@ func (p *realPlane) linkAwaitingRekey(b *testHost) (*link, *strings.Builder) {
 func TestReenrollStopsOldLink(t *testing.T) {
 	t.Parallel()
 	b := newTestHost(t)
-	l, _ := newRealPlane(t, nil).linkAwaitingRekey(b)
+	n := newRealPlane(t, nil).nodeAwaitingRekey(b)
+	l := n.machine
+	identity, err := credential.LoadIdentity(identityFile(b.state))
+	if err != nil {
+		t.Fatal(err)
+	}
 	if code, out := b.enroll(newRealPlane(t, nil).IssueToken(""), "--again"); code != 0 {
 		t.Fatal(out)
 	}
 	was := readFiles(t, b.state)
 	for what, do := range map[string]func() error{
-		"hear":   func() error { _, err := l.Next(api.LinkPoll{}); return err },
-		"hold":   func() error { return l.Save(agent.PersistedState{Newest: 1}) },
-		"renew":  l.renewCertificate,
-		"rekey":  l.rotateKey,
-		"retire": l.DeleteIdentity,
+		"hear":        func() error { _, err := n.Next(api.LinkPoll{}); return err },
+		"hold":        func() error { return l.Save(agent.PersistedState{Newest: 1}) },
+		"renew":       func() error { return n.Certify(true, false) },
+		"certificate": func() error { return l.SaveIdentity(identity) },
+		"rekey":       func() error { return n.Certify(false, true) },
+		"retire":      n.DeleteIdentity,
 	} {
 		l.fatalErr = nil
 		if err := do(); !errors.Is(errors.Join(err, l.fatalErr), agent.ErrReplaced) {
@@ -90,12 +146,12 @@ func TestReenrollStopsOldLink(t *testing.T) {
 func TestRekeyStoreFailureKeepsLink(t *testing.T) {
 	t.Parallel()
 	b := newTestHost(t)
-	l, output := newRealPlane(t, nil).linkAwaitingRekey(b)
+	n := newRealPlane(t, nil).nodeAwaitingRekey(b)
 	os.MkdirAll(filepath.Join(nextCredentialFile(b.state), "in the way"), 0o700)
-	if err := l.Certify(false, true); err != nil || !strings.Contains(output.String(), "stays in use") {
-		t.Fatalf("%v: %s", err, output)
+	if err := n.Certify(false, true); err != nil || !strings.Contains(n.output.String(), "stays in use") {
+		t.Fatalf("%v: %s", err, n.output)
 	}
-	if _, err := l.Next(api.LinkPoll{}); err != nil {
+	if _, err := n.Next(api.LinkPoll{}); err != nil {
 		t.Error(err)
 	}
 }

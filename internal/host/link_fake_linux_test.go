@@ -12,11 +12,13 @@ import (
 	"encoding/json"
 	"encoding/pem"
 	"fmt"
+	"maps"
 	"math/big"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -135,8 +137,6 @@ func (p *linkPlane) serve(w http.ResponseWriter, r *http.Request) {
 		json.NewEncoder(w).Encode(p.certificate(decodeBody[api.CertificateRequest](r)))
 	case "POST /v1/link/next":
 		json.NewEncoder(w).Encode(p.next(decodeBody[api.LinkPoll](r)))
-	case "POST /v1/link/stored":
-		json.NewEncoder(w).Encode(p.stored())
 	case "POST /v1/link/report":
 		p.reports = append(p.reports, decodeBody[resource.Report](r))
 	case "POST /v1/link/key":
@@ -167,9 +167,12 @@ func (p *linkPlane) serve(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// stored returns the digests of the newest documents, except for reports, which the tests await.
-func (p *linkPlane) stored() api.StoredDocuments {
-	documents, digests := []any{p.profile, p.services}, map[api.Document]string{}
+// missing returns the skipped documents that p lacks. That always includes reports, which the tests await.
+func (p *linkPlane) missing(skipped *api.SkippedUploads) (kinds []api.Document) {
+	if skipped == nil {
+		return nil
+	}
+	documents, digests := []any{p.profile, p.services, p.hardware}, maps.Clone(skipped.Digests)
 	if p.owned != nil {
 		documents = append(documents, p.owned)
 	}
@@ -178,9 +181,11 @@ func (p *linkPlane) stored() api.StoredDocuments {
 	}
 	for _, d := range documents {
 		kind, digest := api.DocumentDigest(d)
-		digests[kind] = digest
+		if digests[kind] == digest {
+			delete(digests, kind)
+		}
 	}
-	return api.StoredDocuments{Digests: digests}
+	return slices.Sorted(maps.Keys(digests))
 }
 
 type ownedList struct {
@@ -220,6 +225,9 @@ func (p *linkPlane) certificate(q api.CertificateRequest) api.Certificate {
 }
 
 func (p *linkPlane) next(q api.LinkPoll) api.LinkResponse {
+	if missing := p.missing(q.Skipped); len(missing) > 0 {
+		return api.LinkResponse{Missing: missing}
+	}
 	p.polls = append(p.polls, q)
 	a := api.LinkResponse{NextSeconds: 1, Commands: p.orders, Quorum: q.Quorum != p.quorumVersion}
 	p.orders = nil

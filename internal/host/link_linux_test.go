@@ -16,7 +16,6 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
-	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/proto/setup"
 )
 
@@ -79,23 +78,15 @@ func TestRequestedReportRenewsInventory(t *testing.T) {
 	r := b.start(p)
 	p.waitUntil("it polls", func() bool { return len(p.polls) > 0 })
 	r.stop()
-	id, err := credential.LoadIdentity(identityFile(b.state))
-	if err != nil {
-		t.Fatal(err)
-	}
-	l := &link{
-		ctx:         t.Context(),
-		credentials: credentials{identity: id, credential: setup.Credential{URL: p.URL, CA: p.caPEM}},
-		subsystems:  subsystems{logs: logstream.NewServer(t.Context(), nil)},
-	}
-	if err := l.connect(); err != nil {
-		t.Fatal(err)
-	}
-	defer l.disconnect()
+	n := b.certifiedNode(nil)
 	for trigger, due := range map[string]bool{resource.TriggerRequested: true, resource.TriggerRevert: false} {
-		l.reporting.describedAt = time.Minute
-		if err := l.Report(resource.Report{Trigger: trigger}); err != nil || (l.reporting.describedAt == 0) != due {
-			t.Errorf("%s: described at %v, error %v", trigger, l.reporting.describedAt, err)
+		n.machine.inventory.takenAt = time.Minute
+		_, err := n.Report(resource.Report{Trigger: trigger}, true)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if takenAt := n.machine.inventory.takenAt; (takenAt == 0) != due {
+			t.Errorf("%s: the inventory counts as taken at %v", trigger, takenAt)
 		}
 	}
 }
@@ -197,10 +188,16 @@ func TestReenrollWhileRunning(t *testing.T) {
 func TestTombstoneVerification(t *testing.T) {
 	t.Parallel()
 	p, other := newLinkPlane(t), newLinkPlane(t)
-	l := &link{
-		e: new(env), dir: t.TempDir(),
-		credentials: credentials{credential: setup.Credential{CA: p.caPEM, APIKey: "mus_own_se_cret"}, nextCredential: &setup.Credential{APIKey: "mus_next_secret"}},
+	b := newTestHost(t)
+	own := setup.Credential{URL: p.URL, CA: p.caPEM, APIKey: "mus_own_se_cret", ServerUUID: machine}
+	if err := credential.Store(credentialFile(b.state), own); err != nil {
+		t.Fatal(err)
 	}
+	own.APIKey = "mus_next_secret"
+	if err := credential.Store(nextCredentialFile(b.state), own); err != nil {
+		t.Fatal(err)
+	}
+	l := b.openNode(nil)
 	signed := func(by *linkPlane, keyID string) string {
 		s, err := credential.SignTombstone(by.key, keyID)
 		if err != nil {
@@ -216,7 +213,7 @@ func TestTombstoneVerification(t *testing.T) {
 			t.Errorf("%s was accepted", what)
 		}
 	}
-	if err := credential.Store(credentialFile(l.dir), setup.Credential{URL: p.URL, APIKey: "mus_new_secret", ServerUUID: machine}); err != nil {
+	if err := credential.Store(credentialFile(b.state), setup.Credential{URL: p.URL, APIKey: "mus_new_secret", ServerUUID: machine}); err != nil {
 		t.Fatal(err)
 	}
 	if l.Expunged(signed(p, "own")) {
@@ -359,29 +356,26 @@ func TestLinkBusy(t *testing.T) {
 	r := b.start(p)
 	p.waitUntil("it polls", func() bool { return len(p.polls) > 0 })
 	r.stop()
-	id, err := credential.LoadIdentity(identityFile(b.state))
-	if err != nil {
+	var during func()
+	n := b.openNode(func() { during() })
+	apply := func() {
+		if _, err := n.Environment().Applier.Apply(&resource.Declaration{Generation: 7}, "timer"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	during = func() {}
+	apply() // not connected yet
+	if err := n.Certify(false, false); err != nil {
 		t.Fatal(err)
 	}
-	l := &link{
-		ctx:         t.Context(),
-		credentials: credentials{identity: id, credential: setup.Credential{URL: p.URL, CA: p.caPEM}},
+	during = func() {
+		p.waitUntil("it reports being busy", func() bool { q := p.polls[len(p.polls)-1]; return q.Busy && q.CurrentGeneration == 7 })
+		p.mu.Lock()
+		p.quorumVersion = "2"
+		p.mu.Unlock()
+		p.waitUntil("it has fetched the quorum's assignment", func() bool { return p.polls[len(p.polls)-1].Quorum == "2" })
 	}
-	l.logs = logstream.NewServer(t.Context(), nil)
-	l.dir, l.monitor = b.state, newMonitor("", nil)
-	defer l.startQuorum()()
-	l.sendKeepalives(time.Millisecond, 7)() // not connected yet
-	if err := l.connect(); err != nil {
-		t.Fatal(err)
-	}
-	defer l.disconnect()
-	done := l.sendKeepalives(time.Millisecond, 7)
-	p.waitUntil("it reports being busy", func() bool { q := p.polls[len(p.polls)-1]; return q.Busy && q.CurrentGeneration == 7 })
-	p.mu.Lock()
-	p.quorumVersion = "2"
-	p.mu.Unlock()
-	p.waitUntil("it has fetched the quorum's assignment", func() bool { return p.polls[len(p.polls)-1].Quorum == "2" })
-	done()
+	apply()
 	p.mu.Lock()
 	output := len(p.polls) // one more may still be in flight
 	p.mu.Unlock()
@@ -400,19 +394,9 @@ func TestHealthDuringApply(t *testing.T) {
 	r := b.start(p)
 	p.waitUntil("it polls", func() bool { return len(p.polls) > 0 })
 	r.stop()
-	id, err := credential.LoadIdentity(identityFile(b.state))
-	if err != nil {
-		t.Fatal(err)
-	}
-	l := &link{
-		ctx:         t.Context(),
-		credentials: credentials{identity: id, credential: setup.Credential{URL: p.URL, CA: p.caPEM}},
-		subsystems:  subsystems{logs: logstream.NewServer(t.Context(), nil), monitor: newMonitor("", nil)},
-	}
-	if err := l.connect(); err != nil {
-		t.Fatal(err)
-	}
-	defer l.disconnect()
+	var during func()
+	n := b.certifiedNode(func() { during() })
+	l := n.machine
 	now := time.Now()
 	probe := func(result agent.Probe) {
 		l.monitor.mu.Lock()
@@ -422,21 +406,23 @@ func TestHealthDuringApply(t *testing.T) {
 	}
 	l.monitor.setDeclaration(&resource.Declaration{Generation: 3, Checks: []resource.Check{{ID: "guest", Port: 1}, {ID: "web", Port: 2}}}, resource.Report{})
 	probe(agent.Probe{Healthy: true, CaughtUp: true})
-	if err := l.Health(); err != nil {
+	if err := n.Health(); err != nil {
 		t.Fatal(err)
 	}
-	l.reporting.lastHealth[0].Guest = &resource.GuestStatus{State: resource.GuestRunning}
 
-	done := l.sendVerdicts(time.Millisecond)
-	for range 3 {
-		probe(agent.Probe{Reason: "connection refused"})
-	}
 	var last []api.PlacementHealth
-	p.waitUntil("it reports the failure", func() bool {
-		last = p.health[len(p.health)-1]
-		return len(last) == 2 && !last[1].Healthy
-	})
-	done()
+	during = func() {
+		for range 3 {
+			probe(agent.Probe{Reason: "connection refused"})
+		}
+		p.waitUntil("it reports the failure", func() bool {
+			last = p.health[len(p.health)-1]
+			return len(last) == 2 && !last[1].Healthy
+		})
+	}
+	if _, err := n.Environment().Applier.Apply(&resource.Declaration{Generation: 3}, "timer"); err != nil {
+		t.Fatal(err)
+	}
 	if guest, web := last[0], last[1]; web.Reason != "connection refused" || web.Generation != 3 || guest.Guest == nil || !guest.Healthy || guest.Failing {
 		t.Errorf("it reported %+v", last)
 	}

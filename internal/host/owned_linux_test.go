@@ -124,7 +124,7 @@ func TestMirrorDoesNotWaitForLocalCommand(t *testing.T) {
 	t.Parallel()
 	b := newTestHost(t)
 	newRealPlane(t, nil).enrollNode(b)
-	l, _ := b.newLink()
+	l := b.certifiedNode(nil)
 	if err := l.Mirror(); err != nil {
 		t.Fatal(err)
 	}

@@ -143,7 +143,7 @@ func TestExclusivePlacementsNeedAnAnswerInEachBoot(t *testing.T) {
 			return api.LinkResponse{}, l.CheckCredential()
 		})
 		l.saved, l.now.Boot = saved, step.boot
-		_ = Run(l)
+		_ = runAgent(l)
 		if saved = l.saved; !slices.Equal(slices.Compact(l.waited), step.want) {
 			t.Errorf("%s: waited %v, want %v", step.name, l.waited, step.want)
 		}

@@ -60,7 +60,7 @@ func TestCutOffContinuesAfterFailures(t *testing.T) {
 
 // A fullDisk fails its first Save.
 type fullDisk struct {
-	Link
+	fakeSurroundings
 	tries int
 }
 
@@ -74,7 +74,7 @@ func (d *fullDisk) Save(PersistedState) error {
 
 func TestTombstoneSaveIsRetried(t *testing.T) {
 	d := new(fullDisk)
-	n := &node{link: d}
+	n := &node{Environment: environmentOf(d)}
 	for range 3 {
 		n.cutOff(errors.New("expunged"))
 	}
@@ -122,7 +122,7 @@ func TestStopConfirmation(t *testing.T) {
 			}
 			return api.StopReceipt{PowerOff: c.owned}, nil
 		}
-		_ = Run(l)
+		_ = runAgent(l)
 		got := l.log[0]
 		for _, event := range l.log {
 			if strings.HasSuffix(event, " confirm") || strings.HasSuffix(event, "power off") {
@@ -137,7 +137,7 @@ func TestStopConfirmation(t *testing.T) {
 
 // An applyingLink applies declarations to a fake machine.
 type applyingLink struct {
-	Link
+	fakeSurroundings
 	machine *machine
 	ledger  *ledger
 }
@@ -149,7 +149,7 @@ func (l applyingLink) Apply(d *resource.Declaration, trigger string) (resource.R
 func TestActivePlacementWithholdsConfirmation(t *testing.T) {
 	for _, ref := range []resource.Ref{"service:found.service", "service:adopted.service"} {
 		m, l := machineWithWorkloads(t)
-		n := &node{link: applyingLink{newFakeLink(nil), m, l}}
+		n := &node{Environment: environmentOf(applyingLink{newFakeLink(nil), m, l})}
 		n.state.Declaration = &resource.Declaration{Workloads: []resource.Workload{{ID: "p", Resources: []resource.Ref{"service:db.service", ref}}}}
 		n.stop.verified = true
 		if n.stopWork(); n.stop.needsConfirmation() {

@@ -265,7 +265,7 @@ func TestRetirementDefersWhatDeferredWorkloadsNeed(t *testing.T) {
 }
 
 // A stuckLink cannot remove a key.
-type stuckLink struct{ Link }
+type stuckLink struct{ fakeSurroundings }
 
 func (stuckLink) DeleteIdentity() error { return nil }
 
@@ -275,7 +275,7 @@ func (stuckLink) Apply(*resource.Declaration, string) (resource.Report, error) {
 }
 
 func TestRetirementNamesWhatStays(t *testing.T) {
-	n := &node{link: stuckLink{}, hasDeferred: true}
+	n := &node{Environment: environmentOf(stuckLink{newFakeLink(nil)}), hasDeferred: true}
 	err := n.finishRetirement()
 	if !errors.Is(err, ErrRetired) || !strings.Contains(err.Error(), "file:/etc/wireguard/wg0.conf: read-only file system") {
 		t.Error(err)

@@ -272,7 +272,7 @@ func TestAgentAnswersProbeRequest(t *testing.T) {
 			}
 			return a, nil
 		})
-		if err := Run(l); !errors.Is(err, errStopped) {
+		if err := runAgent(l); !errors.Is(err, errStopped) {
 			t.Fatal(err)
 		}
 		if got := strings.Join(l.log, ", "); got != c.want {

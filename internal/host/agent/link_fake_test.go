@@ -34,19 +34,20 @@ func declarationName(d *resource.Declaration) string {
 // A fakeLink simulates a node in virtual time. The function plane acts as its control
 // plane.
 type fakeLink struct {
-	powerSupply // fails at a durable side effect
-	nodeID      string
-	unread      error // returned by Load until readAt
-	readAt      time.Duration
-	now         Moment
-	ends        time.Duration
-	saved       PersistedState
-	lost        bool
-	gone        bool   // the identity was deleted
-	state       string // name of the applied declaration
-	worst       resource.Outcome
-	full        error            // if set, Apply fails with it
-	lastReport  *resource.Report // last delivered report
+	powerSupply  // fails at a durable side effect
+	nodeID       string
+	isAsDeclared bool  // an apply would change nothing
+	unread       error // returned by Load until readAt
+	readAt       time.Duration
+	now          Moment
+	ends         time.Duration
+	saved        PersistedState
+	lost         bool
+	gone         bool   // the identity was deleted
+	state        string // name of the applied declaration
+	worst        resource.Outcome
+	full         error            // if set, Apply fails with it
+	lastReport   *resource.Report // last delivered report
 	// updated names the declaration that installs another agent version. proven counts
 	// calls to MarkProven.
 	updated string
@@ -174,13 +175,13 @@ func (l *fakeLink) TakeTrigger() string {
 	defer func() { l.trigger = "" }()
 	return l.trigger
 }
-func (l *fakeLink) Report(r resource.Report) error {
+func (l *fakeLink) Report(r resource.Report, _ bool) (skipped bool, _ error) {
 	err := l.call("report")
 	if err == nil {
 		l.lastReport = &r
 		l.logEvent("report %d %s %s", r.Generation, r.Trigger, r.Outcome)
 	}
-	return err
+	return false, err
 }
 func (l *fakeLink) Probe() { l.logEvent("probe") }
 func (l *fakeLink) set(name string) *shared.Set {
@@ -269,3 +270,23 @@ func stateWith(d *resource.Declaration) PersistedState {
 	}
 	return h
 }
+
+func (l *fakeLink) WouldChange(*resource.Declaration) bool    { return !l.isAsDeclared }
+func (l *fakeLink) Rollback() (*resource.AgentRollback, bool) { return nil, false }
+
+// fakeSurroundings is a fake of every part of an Environment.
+type fakeSurroundings interface {
+	Clock
+	Store
+	Applier
+	System
+	Credentials
+	ControlPlane
+	Log(text string)
+}
+
+func environmentOf(s fakeSurroundings) Environment {
+	return Environment{Clock: s, Store: s, Applier: s, System: s, Credentials: s, ControlPlane: s, Log: s.Log}
+}
+
+func runAgent(s fakeSurroundings) error { return Run(environmentOf(s)) }

@@ -180,7 +180,7 @@ func TestRun(t *testing.T) {
 		if c.err == nil {
 			c.err = errStopped
 		}
-		if err := Run(l); !errors.Is(err, c.err) {
+		if err := runAgent(l); !errors.Is(err, c.err) {
 			t.Errorf("%s: Run returned %v", c.name, err)
 		}
 		if diff := cmp.Diff(strings.Split(c.want, "; "), strings.Split(strings.Join(l.log, "; "), "; ")); diff != "" {
@@ -205,7 +205,7 @@ func TestRunLimitsPollRate(t *testing.T) {
 		l := newFakeLink(plane)
 		l.saved = stateWith(newDeclaration(7, ""))
 		l.ends = 90 * time.Minute
-		Run(l)
+		runAgent(l)
 		for i := 1; i < len(l.calls); i++ {
 			if d := l.calls[i] - l.calls[i-1]; d < 900*time.Millisecond {
 				t.Errorf("%s: polled again after %v", name, d)
@@ -332,7 +332,7 @@ func runUntilCrash(l *fakeLink) {
 			panic(v)
 		}
 	}()
-	Run(l)
+	runAgent(l)
 }
 
 func TestConfirm(t *testing.T) {
@@ -401,7 +401,7 @@ func TestRecover(t *testing.T) {
 func TestApplyThatCannotBeRecorded(t *testing.T) {
 	l := newFakeLink(serving(newDeclaration(3, "")))
 	l.ends, l.full = l.now.Up+time.Minute, errors.New("no space left on device")
-	if err := Run(l); !errors.Is(err, errStopped) {
+	if err := runAgent(l); !errors.Is(err, errStopped) {
 		t.Fatal(err)
 	}
 	at := l.lastReport.Finished

@@ -35,7 +35,7 @@ func TestNetworkChangeIsAlwaysConfirmed(t *testing.T) {
 		})
 		l.saved = stateWith(withNetwork(1, c.before))
 		l.saved.PendingConfirm = nil
-		if Run(l); l.state != c.want {
+		if runAgent(l); l.state != c.want {
 			t.Errorf("%s: declaration %s is in effect, want %s", c.name, l.state, c.want)
 		}
 	}
@@ -51,7 +51,7 @@ func TestOnlyTheNetworksFailureRevertsIt(t *testing.T) {
 			l := newFakeLink(serving(next))
 			l.saved = stateWith(withNetwork(1, 1500))
 			l.saved.PendingConfirm = nil
-			if Run(failingLink{l, resource.Line{Ref: ref, Outcome: resource.OutcomeFailed}, []string{"2"}}); l.state != want {
+			if runAgent(failingLink{l, resource.Line{Ref: ref, Outcome: resource.OutcomeFailed}, []string{"2"}}); l.state != want {
 				t.Errorf("%s failed with scope %v: declaration %s is in effect, want %s", ref, scope, l.state, want)
 			}
 		}
@@ -95,7 +95,7 @@ func TestNetworkThatWasNotAppliedIsReverted(t *testing.T) {
 		l := newFakeLink(serving(withNetwork(2, 9000)))
 		l.saved = stateWith(withNetwork(1, 1500))
 		l.saved.PendingConfirm = nil
-		if Run(failingLink{l, c.line, c.states}); l.state != "1" {
+		if runAgent(failingLink{l, c.line, c.states}); l.state != "1" {
 			t.Errorf("%s: declaration %s is in effect", name, l.state)
 		}
 	}
@@ -105,7 +105,7 @@ func TestFailedRevertOfNetworkIsRetriedSoon(t *testing.T) {
 	l := newFakeLink(serving(withNetwork(2, 9000)))
 	l.saved = stateWith(withNetwork(1, 1500))
 	l.saved.PendingConfirm, l.ends = nil, l.now.Up+3*time.Minute
-	Run(failingLink{l, resource.Line{Ref: resource.NetworkRef, Outcome: resource.OutcomeFailed}, []string{"1", "2"}})
+	runAgent(failingLink{l, resource.Line{Ref: resource.NetworkRef, Outcome: resource.OutcomeFailed}, []string{"1", "2"}})
 	if log := strings.Join(l.log, "\n"); !regexp.MustCompile(`(?s)apply 1 revert.*apply 1 timer`).MatchString(log) {
 		t.Errorf("no second attempt within 3 minutes:\n%s", log)
 	}
@@ -126,7 +126,7 @@ func TestStartAndRevertBeginWithTheNetwork(t *testing.T) {
 	l := orderedLink{newFakeLink(serving(withNetwork(2, 9000))), map[string]resource.Ref{}}
 	l.saved = stateWith(withNetwork(1, 1500))
 	l.saved.PendingConfirm = nil
-	if Run(l); l.first[triggerStart] != resource.NetworkRef || l.first[resource.TriggerRevert] != resource.NetworkRef {
+	if runAgent(l); l.first[triggerStart] != resource.NetworkRef || l.first[resource.TriggerRevert] != resource.NetworkRef {
 		t.Errorf("the applies began with %v", l.first)
 	}
 }

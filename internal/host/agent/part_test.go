@@ -96,7 +96,7 @@ func deliver(t *testing.T, all ...*resource.Declaration) *partLink {
 			return serving(d)(l, call, generation)
 		}
 		l.ends = l.now.Up + 2*reconcileInterval
-		Run(l)
+		runAgent(l)
 		text, _ := json.Marshal(l.saved)
 		l.saved = PersistedState{}
 		if err := json.Unmarshal(text, &l.saved); err != nil {
@@ -179,7 +179,7 @@ func TestRequestedApplyRetriesRevertedRemoval(t *testing.T) {
 	l.saved = l.saved.reverting([]resource.Revert{{Part: "fw", Module: "fw"}, {Part: "ssh", Module: "ssh"}})
 
 	l.plane, l.ends = serving(after, api.CommandReportNow), l.now.Up+reconcileInterval
-	Run(l)
+	runAgent(l)
 	l.expect(t, "s1", "ssh") // an update is retried by the planner, within the budget
 	if !l.lastReport.Reverts[0].Requested {
 		t.Error("the planner was not asked to retry the update")
@@ -200,7 +200,7 @@ func TestRequestedApplyRetriesOwnResourcesWithConfirmation(t *testing.T) {
 		return plane(l, call, generation)
 	}
 	l.applied, l.ends = nil, l.now.Up+2*reconcileInterval
-	Run(l)
+	runAgent(l)
 	if got := strings.Join(l.applied, ", "); strings.Count(got, "drop") != 1 || !strings.HasSuffix(got, "drop, good") {
 		t.Errorf("applied %s, want one attempt and its revert", got)
 	}
@@ -209,7 +209,7 @@ func TestRequestedApplyRetriesOwnResourcesWithConfirmation(t *testing.T) {
 func TestRevertOfRequestedApplyAnswersTheRequest(t *testing.T) {
 	l := deliver(t, declare(t, 1, fileIn("fw", 1, "f1")))
 	l.plane, l.ends = serving(declare(t, 2, fileIn("fw", 2, "typo")), api.CommandReportNow), l.now.Up+reconcileInterval/2
-	Run(l)
+	runAgent(l)
 	if r := l.lastReport; r.Trigger != resource.TriggerRequested || len(r.Reverts) != 1 {
 		t.Errorf("%+v", r)
 	}

@@ -77,7 +77,7 @@ func (l fullDiskLink) Save(h PersistedState) error {
 
 func TestRevertSaveIsRetried(t *testing.T) {
 	l := unreachableFor(time.Hour)
-	Run(fullDiskLink{l, time.Minute, 10 * time.Minute})
+	runAgent(fullDiskLink{l, time.Minute, 10 * time.Minute})
 	if l.saved.PendingConfirm != nil || declarationName(l.saved.Declaration) != "nothing" {
 		t.Errorf("saved state is %+v", l.saved)
 	}
@@ -87,7 +87,7 @@ func TestFailedRetirementIsReported(t *testing.T) {
 	l := newFakeLink(func(*fakeLink, string, int64) (api.LinkResponse, error) {
 		return api.LinkResponse{Commands: []api.CommandKind{api.CommandRetire}}, nil
 	})
-	Run(fullDiskLink{l, 0, 2 * time.Hour})
+	runAgent(fullDiskLink{l, 0, 2 * time.Hour})
 	if l.gone || l.lastReport == nil || !strings.Contains(l.lastReport.Lines[0].Reason, "cannot start retiring") {
 		t.Errorf("gone %v, %+v", l.gone, l.lastReport)
 	}
@@ -141,7 +141,7 @@ func TestFailedApplyIsReverted(t *testing.T) {
 		next := newDeclaration(2, c.confirm)
 		l := newFakeLink(serving(next))
 		l.saved = stateWith(newDeclaration(1, ""))
-		Run(failingLink{l, c.line, c.failsIn})
+		runAgent(failingLink{l, c.line, c.failsIn})
 		if l.state != c.want {
 			t.Errorf("%s: declaration %s is in effect, want %s", c.name, l.state, c.want)
 		}
@@ -154,7 +154,7 @@ func TestFailedApplyIsReverted(t *testing.T) {
 func TestFailedServiceIsRetriedWithBackoff(t *testing.T) {
 	l := newFakeLink(func(*fakeLink, string, int64) (api.LinkResponse, error) { return api.LinkResponse{}, errUnreachable })
 	l.saved, l.ends = stateWith(newDeclaration(1, "")), time.Hour+30*time.Minute
-	Run(failingLink{l, resource.Line{Ref: "service:a.service", Outcome: resource.OutcomeFailed}, []string{"1"}})
+	runAgent(failingLink{l, resource.Line{Ref: "service:a.service", Outcome: resource.OutcomeFailed}, []string{"1"}})
 	var times []string
 	for _, event := range l.log {
 		if at, _, is := strings.Cut(event, " apply "); is {

@@ -25,7 +25,7 @@ func (d slowDisk) Save(h PersistedState) error {
 func TestSlowDiskDoesNotCauseRevert(t *testing.T) {
 	for _, orders := range [][]api.CommandKind{nil, {api.CommandReportNow}} {
 		l := newFakeLink(serving(newDeclaration(1, "30s"), orders...))
-		if err := Run(slowDisk{l}); !errors.Is(err, errStopped) || l.state != "1" {
+		if err := runAgent(slowDisk{l}); !errors.Is(err, errStopped) || l.state != "1" {
 			t.Errorf("applied %s: %v\n%q", l.state, err, l.log)
 		}
 	}

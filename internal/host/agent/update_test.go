@@ -113,7 +113,7 @@ func TestRollbackIsAlwaysReported(t *testing.T) {
 		unappliable.full = errors.New("no space left on device")
 		for name, l := range map[string]*fakeLink{"no declaration": newFakeLink(nothing), "a declaration": newFakeLink(serving(newDeclaration(3, ""))), "a failed apply": unappliable} {
 			l.ends = l.now.Up + time.Minute
-			if err := Run(rolledBackLink{l, current}); !errors.Is(err, errStopped) {
+			if err := runAgent(rolledBackLink{l, current}); !errors.Is(err, errStopped) {
 				t.Fatal(err)
 			}
 			if l.lastReport == nil || l.lastReport.AgentRollback != current {

@@ -119,7 +119,12 @@ func TestWatcherRefreshesDailyAndReportsChanges(t *testing.T) {
 	var s api.Software
 	expect := func(when string, after time.Duration, news bool, updates int) {
 		t.Helper()
-		if w.check(t.Context(), now.Add(after)); w.Take(&s) != news || s.UpdateCount != updates {
+		w.check(t.Context(), now.Add(after))
+		result := w.Take()
+		if result != nil {
+			s = *result
+		}
+		if (result != nil) != news || s.UpdateCount != updates {
 			t.Fatalf("%s: %+v", when, s)
 		}
 	}
