@@ -3,14 +3,8 @@ package main
 import (
 	"bytes"
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
-	"encoding/base64"
 	"encoding/json"
-	"encoding/pem"
 	"fmt"
 	"io"
 	"net"
@@ -33,9 +27,9 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/clientfile"
 	"muster.internal/internal/control/db/dbtest"
-	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/statedir"
 	"muster.internal/internal/testbed"
+	"muster.internal/internal/testbed/nodetest"
 )
 
 // The promises in docs/security.md: the memory that a flood may add, and an operator's search during one.
@@ -286,31 +280,23 @@ func newMachine(padding int) (id string, sysinfo json.RawMessage) {
 	return id, fmt.Appendf(nil, `{"UUID":%q,"Serial Number":"SN-%.8[1]s","Padding":"%s"}`, id, strings.Repeat("x", padding))
 }
 
-// enroll enrolls a machine with a new token, and returns a client with its agent key.
-func (s *floodSite) enroll(admin *client.Client) *client.Client {
+// enroll enrolls a machine with a new token, and returns its agent key.
+func (s *floodSite) enroll(admin *client.Client) string {
 	issued, err := admin.IssueEnrollmentToken(s.Context(), api.IssueEnrollmentTokenRequest{})
-	check(s, err)
-	token, err := enrolltoken.Decode(issued.Token)
 	check(s, err)
 	c := s.newClient()
 	id, sysinfo := newMachine(100_000) // a large body, which competes with the flood's
-	reply, err := c.Enroll(s.Context(), api.EnrollRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(token.Secret), Nonce: strings.Repeat("0", 32), ServerUUID: id, Sysinfo: sysinfo})
+	reply, err := nodetest.Enroll(s.Context(), c, issued.Token, api.EnrollRequest{ServerUUID: id, Sysinfo: sysinfo})
 	check(s, err)
-	c = c.WithToken(reply.APIKey)
-	_, err = c.Refresh(s.Context(), api.RefreshRequest{Sysinfo: sysinfo})
+	_, err = c.WithToken(reply.APIKey).Refresh(s.Context(), api.RefreshRequest{Sysinfo: sysinfo})
 	check(s, err)
-	return c
+	return reply.APIKey
 }
 
 func (s *floodSite) newNode() *tls.Certificate {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	id, err := nodetest.Certify(s.Context(), s.url, []byte(s.first.CA), s.enroll(s.admin))
 	check(s, err)
-	csr, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
-	check(s, err)
-	cert, err := s.enroll(s.admin).LinkCertificate(s.Context(), api.CertificateRequest{CSR: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: csr}))})
-	check(s, err)
-	block, _ := pem.Decode([]byte(cert.Certificate))
-	return &tls.Certificate{Certificate: [][]byte{block.Bytes}, PrivateKey: key}
+	return id.TLS()
 }
 
 func (s *floodSite) newBooter() api.BooterKeys {

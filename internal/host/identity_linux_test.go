@@ -3,6 +3,7 @@ package host
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -65,7 +66,7 @@ func (b *testHost) openNode(duringApply func()) drivenNode {
 	}
 	output := new(strings.Builder)
 	l := &link{
-		ctx: b.t.Context(), stop: func() {}, e: &env{out: output, err: output}, dir: b.state, apiKey: c.APIKey,
+		ctx: b.t.Context(), stop: func() {}, e: &env{out: output, err: output, machine: newMachine(slog.New(slog.DiscardHandler))}, dir: b.state, apiKey: c.APIKey,
 		subsystems: subsystems{monitor: newMonitor("", nil)},
 	}
 	addresses, err := l.e.learnAddresses(b.state, c)

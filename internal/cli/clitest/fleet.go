@@ -5,8 +5,6 @@ package clitest
 import (
 	"bytes"
 	"context"
-	"encoding/base64"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -26,10 +24,10 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/control/auth"
 	"muster.internal/internal/control/db/dbtest"
-	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sim/dev"
 	"muster.internal/internal/testbed"
+	"muster.internal/internal/testbed/nodetest"
 )
 
 // UnknownKey has the form of an operator's token, but no control plane knows it.
@@ -392,18 +390,10 @@ func (f *Fleet) WaitForMetrics(lines ...string) {
 
 // EnrollWithToken does what "muster-host enroll" does, and returns the node's ID.
 func EnrollWithToken(ctx context.Context, c *client.Client, m *sim.Machine, hostname, token string) (string, error) {
-	t, err := enrolltoken.Decode(token)
-	if err = errors.Join(err, m.PowerOn()); err != nil {
+	if err := m.PowerOn(); err != nil {
 		return "", err
 	}
-	r, err := c.Enroll(ctx, api.EnrollRequest{
-		TokenID:    t.ID,
-		Secret:     base64.RawURLEncoding.EncodeToString(t.Secret),
-		Nonce:      hex.EncodeToString([]byte(m.UUID[:16])),
-		ServerUUID: m.UUID,
-		Hostname:   hostname,
-		Sysinfo:    m.Sysinfo(api.Build),
-	})
+	r, err := nodetest.Enroll(ctx, c, token, api.EnrollRequest{ServerUUID: m.UUID, Hostname: hostname, Sysinfo: m.Sysinfo(api.Build)})
 	return r.NodeID, err
 }
 

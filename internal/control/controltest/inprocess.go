@@ -1,7 +1,6 @@
 package controltest
 
 import (
-	"encoding/base64"
 	"fmt"
 	"net/http/httptest"
 	"path/filepath"
@@ -17,9 +16,9 @@ import (
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/keys"
 	"muster.internal/internal/control/planning"
-	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/sys/metrics"
 	"muster.internal/internal/testbed"
+	"muster.internal/internal/testbed/nodetest"
 )
 
 // RefuseAnonymous records a failed login from the given source address.
@@ -175,15 +174,8 @@ func EnrollNode(t *testing.T, c *control.Control) (node string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	token, err := enrolltoken.Decode(issued.Token)
-	if err != nil {
-		t.Fatal(err)
-	}
 	const uuid = "6d757374-6572-4000-8000-000000000001"
-	r, err := c.As(api.Caller{Source: "192.0.2.9"}).Enroll(t.Context(), api.EnrollRequest{
-		TokenID:    token.ID,
-		Secret:     base64.RawURLEncoding.EncodeToString(token.Secret),
-		Nonce:      fmt.Sprintf("%032x", 1),
+	r, err := nodetest.Enroll(t.Context(), c.As(api.Caller{Source: "192.0.2.9"}), issued.Token, api.EnrollRequest{
 		ServerUUID: uuid,
 		Hostname:   "n1",
 		Sysinfo:    []byte(`{"UUID":"` + uuid + `"}`),

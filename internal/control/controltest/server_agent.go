@@ -3,10 +3,7 @@ package controltest
 import (
 	"context"
 	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
 	"encoding/json"
 	"encoding/pem"
 
@@ -15,7 +12,9 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/egress"
+	"muster.internal/internal/credential"
 	"muster.internal/internal/testbed"
+	"muster.internal/internal/testbed/nodetest"
 )
 
 // An Agent is a node's agent with its own key pair and certificate.
@@ -49,31 +48,26 @@ func (h *Agent) EnterService(p *Server) {
 // becomes the same node. It returns the new machine's agent.
 func (p *Server) TakeOver(old *Agent, n int) *Agent {
 	p.Helper()
-	reply, err := p.Anonymous.Enroll(p.Context(), p.tokenRequestAs(old.Node, n, "spare", SampleSysinfo(n)))
-	p.OK(err)
+	reply := p.enrollAs(old.Node, n, "spare", SampleSysinfo(n))
 	return p.newAgentWithKey(reply.ServerUUID, reply.APIKey)
 }
 
 func (p *Server) newAgentWithKey(uuid, key string) *Agent {
 	p.Helper()
-	h := &Agent{UUID: uuid, Key: key}
-	var err error
-	h.Private, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	p.OK(err)
-	cert := MustCall(p, func(ctx context.Context) (api.Certificate, error) {
-		return p.Anonymous.WithToken(h.Key).LinkCertificate(ctx, api.CertificateRequest{CSR: h.CSR(p)})
+	id := MustCall(p, func(ctx context.Context) (credential.Identity, error) {
+		return nodetest.Certify(ctx, p.Control.URL(), p.Control.CA(), key)
 	})
-	h.Node = cert.NodeID
-	h.UseCertificate(p, cert)
+	h := &Agent{Node: id.NodeID(), UUID: uuid, Key: key, Private: id.Key, Pair: *id.TLS()}
+	h.connect(p)
 	return h
 }
 
 // CSR returns a request for a certificate of the agent's key, as PEM.
 func (h *Agent) CSR(p *Server) string {
 	p.Helper()
-	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, h.Private)
+	csr, err := credential.Identity{Key: h.Private}.Request()
 	p.OK(err)
-	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: der}))
+	return csr
 }
 
 // UseCertificate switches the client to cert.

@@ -15,6 +15,7 @@ import (
 	"muster.internal/internal/image"
 	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/testbed/nodetest"
 )
 
 // SampleUUID returns the UUID of sample machine n.
@@ -206,14 +207,7 @@ func (m *BareMachine) Complete(b setup.Bundle, otherMACs ...string) error {
 // TokenRequest issues a token and returns a request that redeems it for machine n.
 func (p *Server) TokenRequest(n int, hostname string, sysinfo json.RawMessage) api.EnrollRequest {
 	p.Helper()
-	return p.tokenRequestAs("", n, hostname, sysinfo)
-}
-
-// tokenRequestAs is like TokenRequest, but its token lets the machine take over the existing node
-// with the given ID. With an empty ID, it is the same as TokenRequest.
-func (p *Server) tokenRequestAs(node string, n int, hostname string, sysinfo json.RawMessage) api.EnrollRequest {
-	p.Helper()
-	issued, err := p.Admin.IssueEnrollmentToken(p.Context(), api.IssueEnrollmentTokenRequest{AsNode: node})
+	issued, err := p.Admin.IssueEnrollmentToken(p.Context(), api.IssueEnrollmentTokenRequest{})
 	p.OK(err)
 	tok, err := enrolltoken.Decode(issued.Token)
 	p.OK(err)
@@ -224,7 +218,16 @@ func (p *Server) tokenRequestAs(node string, n int, hostname string, sysinfo jso
 // EnrollByToken enrolls sample machine n with a new token.
 func (p *Server) EnrollByToken(n int, hostname string, sysinfo json.RawMessage) api.EnrollReply {
 	p.Helper()
-	reply, err := p.Anonymous.Enroll(p.Context(), p.TokenRequest(n, hostname, sysinfo))
+	return p.enrollAs("", n, hostname, sysinfo)
+}
+
+// enrollAs is like EnrollByToken, but unless node is "", the machine takes over the node with that ID.
+func (p *Server) enrollAs(node string, n int, hostname string, sysinfo json.RawMessage) api.EnrollReply {
+	p.Helper()
+	issued, err := p.Admin.IssueEnrollmentToken(p.Context(), api.IssueEnrollmentTokenRequest{AsNode: node})
+	p.OK(err)
+	machine := api.EnrollRequest{ServerUUID: SampleUUID(n), Hostname: hostname, Sysinfo: sysinfo}
+	reply, err := nodetest.Enroll(p.Context(), p.Anonymous, issued.Token, machine)
 	p.OK(err)
 	return reply
 }

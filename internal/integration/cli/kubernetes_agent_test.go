@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -20,8 +19,8 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/kubernetes"
-	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/testbed"
+	"muster.internal/internal/testbed/nodetest"
 )
 
 // A fixture is a control plane with two nodes, an API server and the agent between them.
@@ -87,11 +86,7 @@ func (w *fixture) join(anyone api.AgentService, i int) string {
 	if err != nil {
 		w.Fatal(err)
 	}
-	tok, err := enrolltoken.Decode(issued.Token)
-	if err != nil {
-		w.Fatal(err)
-	}
-	r, err := anyone.Enroll(w.Context(), api.EnrollRequest{TokenID: issued.ID, Secret: base64.RawURLEncoding.EncodeToString(tok.Secret), Nonce: strings.Repeat("a", 31) + fmt.Sprint(i), ServerUUID: serverUUID(i), Hostname: fmt.Sprintf("worker-%d", i+1),
+	r, err := nodetest.Enroll(w.Context(), anyone, issued.Token, api.EnrollRequest{ServerUUID: serverUUID(i), Hostname: fmt.Sprintf("worker-%d", i+1),
 		Sysinfo: json.RawMessage(fmt.Sprintf(`{"UUID":%q,"Hostname":"worker-%d","Serial Number":"SER%d"}`, serverUUID(i), i+1, i))})
 	if err != nil {
 		w.Fatal(err)

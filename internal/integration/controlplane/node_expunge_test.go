@@ -12,6 +12,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/client"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/credential"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -39,10 +40,11 @@ func TestExpungedStarts(t *testing.T) {
 	byKey, err := client.New(p.Control.URL(), w.key, client.Trust{CA: f.ca})
 	f.ok(err)
 	defer byKey.Close()
-	line, err := client.New(p.Control.URL(), "", client.Trust{CA: f.ca, Pair: w.identity.TLS()})
+	identity := w.store.Credentials.Identity
+	line, err := client.New(p.Control.URL(), "", client.Trust{CA: f.ca, Pair: identity.TLS()})
 	f.ok(err)
 	defer line.Close()
-	csr, err := w.identity.Request()
+	csr, err := identity.Request()
 	f.ok(err)
 	for what, call := range map[string]func() error{
 		"a refresh": func() error { _, err := byKey.Refresh(t.Context(), api.RefreshRequest{}); return err },
@@ -58,7 +60,7 @@ func TestExpungedStarts(t *testing.T) {
 		"the owned resources": func() error { _, err := line.LinkOwned(t.Context()); return err },
 	} {
 		p := f.wantGone(what, call())
-		if p != nil && (p.Type != api.TypeExpunged || !w.Expunged(p.Tombstone)) {
+		if p != nil && (p.Type != api.TypeExpunged || !credential.VerifyTombstone(f.ca, w.key, p.Tombstone)) {
 			t.Errorf("%s: %+v", what, p)
 		}
 	}

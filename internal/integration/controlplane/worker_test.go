@@ -3,7 +3,6 @@ package controlplane_test
 import (
 	"cmp"
 	"context"
-	"encoding/base64"
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
@@ -22,11 +21,13 @@ import (
 	"muster.internal/client"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/store"
-	"muster.internal/internal/credential"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/agent"
-	"muster.internal/internal/proto/enrolltoken"
+	"muster.internal/internal/host/nodeclient"
+	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/sim"
 	"muster.internal/internal/testbed"
+	"muster.internal/internal/testbed/nodetest"
 )
 
 // A workerFleet runs the real agent logic on simulated machines, whose time passes ten
@@ -48,23 +49,19 @@ type workerFleet struct {
 
 const speedup = 10
 
-// A worker is one simulated machine. It implements agent.Link.
+// A worker is one simulated machine. It implements nodeclient.Machine.
 type worker struct {
-	f        *workerFleet
-	n        int
-	uuid     string
-	node     string
-	key      string
-	disks    []api.Disk
-	ctx      context.Context
-	off      context.CancelFunc
-	ended    chan error
-	identity credential.Identity
-	link     *client.Client
-	turn     int
-
-	held                agent.PersistedState
-	mirrored, described bool
+	sim.FixedAgent
+	f     *workerFleet
+	n     int
+	uuid  string
+	node  string
+	key   string
+	disks []api.Disk
+	ctx   context.Context
+	off   context.CancelFunc
+	ended chan error
+	store sim.Store
 
 	owned   map[resource.Ref]resource.Owned // guarded by f.mu, as are stuck and wrong
 	stuck   map[resource.Ref]string         // resources that fail to be removed, with the reason
@@ -151,17 +148,19 @@ func (w *worker) enroll() {
 	f.Helper()
 	issued, err := f.admin().IssueEnrollmentToken(f.Context(), api.IssueEnrollmentTokenRequest{})
 	f.ok(err)
-	t, err := enrolltoken.Decode(issued.Token)
-	f.ok(err)
 	anonymous, err := client.New(f.urls()[0], "", client.Trust{CA: f.ca})
 	f.ok(err)
 	defer anonymous.Close()
-	reply, err := anonymous.Enroll(f.Context(), api.EnrollRequest{
-		TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: fmt.Sprintf("%032x", time.Now().UnixNano()),
-		ServerUUID: w.uuid, Hostname: fmt.Sprintf("w%d", w.n), Sysinfo: w.facts().Sysinfo(),
-	})
+	machine := api.EnrollRequest{ServerUUID: w.uuid, Hostname: w.facts().Hostname, Sysinfo: w.facts().Sysinfo()}
+	reply, err := nodetest.Enroll(f.Context(), anonymous, issued.Token, machine)
 	f.ok(err)
-	w.node, w.key, w.held, w.link, w.mirrored, w.described = reply.NodeID, reply.APIKey, agent.PersistedState{}, nil, false, false
+	w.node, w.key = reply.NodeID, reply.APIKey
+	w.store = sim.Store{OnSave: func(_, is agent.PersistedState) {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		w.cutOff = is.CutOff
+	}}
+	w.store.Credentials.Current = setup.Credential{CA: string(f.ca), APIKey: w.key}
 	w.powerOn()
 }
 
@@ -174,8 +173,12 @@ func (w *worker) powerOn() {
 	w.ctx, w.off = context.WithCancel(context.Background())
 	ctx, ended := w.ctx, make(chan error, 1)
 	w.ended = ended
+	config := nodeclient.Config{
+		Addresses: w.addresses(), Clock: w.f.clock(), Store: &w.store, Machine: w, Log: func(string) {},
+		Subsystems: []nodeclient.Subsystem{updateCounter{count: &w.updates}},
+	}
 	go func() {
-		err := agent.Run(w)
+		err := nodeclient.Run(ctx, config)
 		if ctx.Err() == nil {
 			w.f.Logf("w%d: %v", w.n, err)
 		}

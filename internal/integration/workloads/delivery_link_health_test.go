@@ -146,8 +146,7 @@ func TestWarningEvents(t *testing.T) {
 			if got != c.want || !h.ReportedAt.Equal(StartTime) {
 				t.Errorf("report %d: got %q at %v, want %q", i, got, h.ReportedAt, c.want)
 			}
-			stored := Must[api.StoredDocuments](t)(s.Delivery.As(api.Caller{NodeID: node}).LinkStored(ctx, api.StoredQuery{}))
-			if kind, digest := api.DocumentDigest(report); stored.Digests[kind] != digest {
+			if a := Must[api.LinkResponse](t)(s.Delivery.As(api.Caller{NodeID: node}).LinkNext(ctx, skipping(report))); len(a.Missing) > 0 {
 				t.Errorf("report %d: the agent would send it again", i)
 			}
 		}

@@ -48,7 +48,7 @@ func TestModuleCertificates(t *testing.T) {
 			p.OK(err)
 			impostor := *h
 			impostor.UseCertificate(p, api.Certificate{Certificate: c.Chain})
-			if ErrorOf(impostor.Client.LinkStored(ctx, api.StoredQuery{})) == nil {
+			if ErrorOf(impostor.Client.LinkNext(ctx, skipping())) == nil {
 				p.Error("the control plane accepts a module's certificate")
 			}
 		}

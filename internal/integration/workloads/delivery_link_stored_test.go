@@ -12,6 +12,16 @@ import (
 	"muster.internal/internal/testbed"
 )
 
+// skipping returns a keepalive, which is answered at once, from an agent that has skipped the given documents.
+func skipping(documents ...any) api.LinkPoll {
+	skipped := &api.SkippedUploads{Digests: map[api.Document]string{}}
+	for _, d := range documents {
+		kind, digest := api.DocumentDigest(d)
+		skipped.Digests[kind] = digest
+	}
+	return api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true, Skipped: skipped}
+}
+
 func TestStoredDigestsAreThoseOfWhatWasSent(t *testing.T) {
 	ForEachServerWithReplicas(t, func(p *Server) {
 		ctx, h, other := p.Context(), p.NewAgent(1), p.NewAgent(2)
@@ -23,18 +33,13 @@ func TestStoredDigestsAreThoseOfWhatWasSent(t *testing.T) {
 		owned := []resource.Owned{{Ref: "file:/etc/motd", Origin: resource.OriginCreated, Since: p.Clock().In(time.FixedZone("", 3600))}}
 		profile := api.Profile{Profile: []byte(`{"os": "debian"}`), Facts: map[string]string{"address": "10.0.0.1"}}
 		replica := p.OtherReplica()
+		all := func() api.LinkPoll { return skipping(refresh, report, owned, profile, []api.PlacementHealth(nil)) }
 		check := func(when string, want ...api.Document) {
 			p.Helper()
-			stored, err := replica.As(api.Caller{NodeID: h.Node, ServerUUID: h.UUID}).LinkStored(ctx, api.StoredQuery{})
+			a, err := replica.As(api.Caller{NodeID: h.Node, ServerUUID: h.UUID}).LinkNext(ctx, all())
 			p.OK(err)
-			var lacking []api.Document
-			for _, d := range []any{refresh, report, owned, profile, []api.PlacementHealth(nil)} {
-				if kind, digest := api.DocumentDigest(d); stored.Digests[kind] != digest {
-					lacking = append(lacking, kind)
-				}
-			}
-			if !slices.Equal(lacking, want) {
-				p.Errorf("%s: it lacks %q, want %q", when, lacking, want)
+			if slices.Sort(want); !slices.Equal(a.Missing, want) {
+				p.Errorf("%s: it lacks %q, want %q", when, a.Missing, want)
 			}
 		}
 		check("at first", "refresh", "report", "owned", "profile", "health")
@@ -44,14 +49,16 @@ func TestStoredDigestsAreThoseOfWhatWasSent(t *testing.T) {
 		p.OK(h.Client.LinkProfile(ctx, profile))
 		p.OK(h.Client.SetLinkHealth(ctx, nil))
 		check("after the uploads")
-		if stored, err := other.Client.LinkStored(ctx, api.StoredQuery{}); err != nil || len(stored.Digests) > 0 {
-			p.Errorf("another node got %v, %v", stored, err)
+		if a := Must[api.LinkResponse](p)(other.Client.LinkNext(ctx, all())); len(a.Missing) != 5 {
+			p.Errorf("another node lacks only %q", a.Missing)
 		}
 
 		// Without a refresh, the machine still counts as seen when its agent starts.
 		head := p.AuditHead()
 		p.Advance(time.Minute)
-		p.OK(ErrorOf(h.Client.LinkStored(ctx, api.StoredQuery{Starting: true})))
+		starting := all()
+		starting.Skipped.Starting = true
+		p.OK(ErrorOf(h.Client.LinkNext(ctx, starting)))
 		// While a heartbeat is being saved, it is neither in memory nor in the database.
 		testbed.WaitFor(p, "the machine to be seen", func() bool {
 			return p.Clock().Sub(p.Registration(h.UUID).LastSeen) <= time.Second

@@ -1,7 +1,6 @@
 package workloads_test
 
 import (
-	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"strings"
@@ -12,8 +11,8 @@ import (
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
-	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/proto/overlaykey"
+	"muster.internal/internal/testbed/nodetest"
 )
 
 // The planner reads the key from the profile, which a new agent reports only after it has connected.
@@ -39,10 +38,8 @@ func TestOverlayKeyDoesNotOutliveADisable(t *testing.T) {
 
 			issued, err := admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{AsNode: node, ConfirmOff: true})
 			check(issued, err)
-			token, err := enrolltoken.Decode(issued.Token)
-			check(token, err)
-			check(c.As(api.Caller{Source: "192.0.2.9"}).Enroll(ctx, api.EnrollRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(token.Secret),
-				Nonce: fmt.Sprintf("%032x", 2), ServerUUID: uuid, Hostname: "n1", Sysinfo: fmt.Appendf(nil, `{"UUID":%q}`, uuid)}))
+			machine := api.EnrollRequest{ServerUUID: uuid, Hostname: "n1", Sysinfo: fmt.Appendf(nil, `{"UUID":%q}`, uuid)}
+			check(nodetest.Enroll(ctx, c.As(api.Caller{Source: "192.0.2.9"}), issued.Token, machine))
 			p, err := admin.NodeProfile(ctx, node)
 			if got := string(p.Profile.Profile); err != nil || strings.Contains(got, key.Public) || !strings.Contains(got, "debian") {
 				t.Errorf("profile = %s, %v; want it without the key", got, err)

@@ -3,7 +3,6 @@ package workloads_test
 import (
 	"crypto/rand"
 	"database/sql"
-	"encoding/base64"
 	"encoding/hex"
 	"fmt"
 	"io"
@@ -24,8 +23,8 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
-	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/testbed"
+	"muster.internal/internal/testbed/nodetest"
 )
 
 func TestClaimedBootIDDoesNotHideTheLastReplica(t *testing.T) {
@@ -46,10 +45,8 @@ func TestTokenHolderDoesNotInheritTheMasterKey(t *testing.T) {
 		p.OK(ErrorOf(p.Admin.SetKeyHolder(ctx, node, true)))
 		issued, err := p.Admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{AsNode: node})
 		p.OK(err)
-		token, err := enrolltoken.Decode(issued.Token)
-		p.OK(err)
-		p.OK(ErrorOf(p.Anonymous.Enroll(ctx, api.EnrollRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(token.Secret),
-			Nonce: strings.Repeat("cd", 16), ServerUUID: SampleUUID(1), Hostname: "cp1", Sysinfo: SampleSysinfo(1)})))
+		machine := api.EnrollRequest{ServerUUID: SampleUUID(1), Hostname: "cp1", Sysinfo: SampleSysinfo(1)}
+		p.OK(ErrorOf(nodetest.Enroll(ctx, p.Anonymous, issued.Token, machine)))
 		if got := p.KeyHolder(node); got.State == api.HolderAllowed {
 			p.Errorf("whoever presents the token and the UUID can fetch the master key: %+v", got)
 		}

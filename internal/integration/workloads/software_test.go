@@ -114,9 +114,8 @@ func TestQueriesAndStatus(t *testing.T) {
 			h.Keepalive(p, nil)
 			p.OK(ErrorOf(h.Client.LinkSoftware(ctx, s)))
 			names[h.Node] = []string{"old1", "old2", "current", "unreachable"}[i]
-			stored, err := h.Client.LinkStored(ctx, api.StoredQuery{})
-			if kind, digest := api.DocumentDigest(s.SoftwareSummary); err != nil || stored.Digests[kind] != digest {
-				p.Errorf("the agent would send its report again: %v, %v", stored, err)
+			if a := Must[api.LinkResponse](p)(h.Client.LinkNext(ctx, skipping(s.SoftwareSummary))); len(a.Missing) > 0 {
+				p.Errorf("the agent would send %q again", a.Missing)
 			}
 		}
 		for f, want := range map[api.SoftwareFilter]string{

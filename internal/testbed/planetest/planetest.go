@@ -24,6 +24,8 @@ type Plane struct {
 	Admin  *client.Client
 	Token  string // the token that Admin uses
 	Config control.Config
+	// BeforeStart, if set, is called by Resume before the control plane serves or runs its tasks.
+	BeforeStart func(*control.Control)
 }
 
 // Start starts a control plane in a new directory.
@@ -76,6 +78,9 @@ func (p *Plane) Resume() {
 	c, err := control.Open(p.Context(), p.Config)
 	if err != nil {
 		p.Fatal(err)
+	}
+	if p.BeforeStart != nil {
+		p.BeforeStart(c)
 	}
 	// Retry while the address is in use. A child process that another test has just forked holds a copy
 	// of the previous listener until it calls exec.
