@@ -179,6 +179,20 @@ func (h *Driver) WriteCredential(c setup.Credential) error {
 	return nil
 }
 
+// ReplaceCredential replaces the credential of the running system, as a key rotation does.
+func (h *Driver) ReplaceCredential(c setup.Credential) error {
+	if h.m.bootedDisk {
+		h.m.System.Credential = c
+		return nil
+	}
+	q := h.importedPool()
+	if q == nil {
+		return errors.New("no pool is imported")
+	}
+	q.Credential = &c
+	return nil
+}
+
 // Export implements agent.SetupDriver.
 func (h *Driver) Export(api.SetupPlan) error {
 	if err := h.m.countEffect(); err != nil {

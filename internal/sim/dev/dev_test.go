@@ -410,7 +410,7 @@ func TestNodesApplyDeclarations(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if machines == 1 { // add a disk, which is reported when the node next authenticates
+		if machines == 1 { // add a disk, which is reported before the next poll
 			m := in.d.machines[0]
 			m.mu.Lock()
 			spare := m.hw.Disks[0]
@@ -418,11 +418,11 @@ func TestNodesApplyDeclarations(t *testing.T) {
 			m.hw.Disks = append(m.hw.Disks, spare)
 			m.mu.Unlock()
 		}
-		joined := in.countEvents("", joinedMessage)
+		const rotatedMessage = "rotated the key pair, certificate and agent key"
 		if _, err := c.SendCommand(t.Context(), nodes[0].ID, api.CommandRekey); err != nil {
 			t.Fatal(err)
 		}
-		testbed.WaitFor(in.t, "the node to authenticate with its new key", func() bool { return in.countEvents("", joinedMessage) > joined })
+		testbed.WaitFor(in.t, "the node to authenticate with its new key", func() bool { return in.countEvents("", rotatedMessage) > 0 })
 		if machines == 1 {
 			in.replaceFirstDisk(nodes[0].ID, "SPARE")
 		}

@@ -31,10 +31,10 @@ func (e erasingMachine) Log(text string)                { e.m.emitf(StageErase, 
 // An erasingNode implements erasejob.Machine for a simulated node.
 type erasingNode struct {
 	erasingMachine
-	link *nodeTransport
+	link *linkedNode
 }
 
-func (e erasingNode) Log(text string) { e.link.Log(text) }
+func (e erasingNode) Log(text string) { e.link.log(text) }
 
 func (e erasingMachine) Disks() ([]api.Disk, error) {
 	e.m.mu.Lock()
@@ -72,9 +72,22 @@ func (e erasingMachine) Erase(ctx context.Context, req api.ErasureRequest, progr
 	return result, errors.Join(err, e.m.save())
 }
 
-func (e erasingNode) SendInventory(context.Context) {
-	if err := e.link.reportHardware(e.link.polling.Load()); err != nil {
-		e.Log("cannot send the inventory: " + err.Error())
+// inventoryWait limits how long the result of an erasure waits for the main loop to send the inventory.
+const inventoryWait = 30 * time.Second
+
+func (e erasingNode) SendInventory(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, inventoryWait)
+	defer cancel()
+	sent := make(chan struct{})
+	select {
+	case e.link.inventoryRequests <- sent:
+	case <-ctx.Done():
+		return
+	}
+	e.m.waker.Wake()
+	select {
+	case <-sent:
+	case <-ctx.Done():
 	}
 }
 

@@ -75,7 +75,7 @@ func followFaults[F ~string](
 func (m *machine) takeMemoryFault(all map[string]sim.MemoryFault) {
 	if fault := all[m.hw.Serial]; fault != m.hw.Faults.Memory {
 		m.hw.Faults.Memory = fault
-		m.noteNewFaults()
+		m.waker.Wake()
 	}
 	delete(all, m.hw.Serial)
 }
@@ -92,34 +92,6 @@ func (m *machine) takeDiskFaults(all map[string]sim.DiskFault) {
 	}
 	if !maps.Equal(own, m.hw.Faults.Disks) {
 		m.hw.Faults.Disks = own
-		m.noteNewFaults()
+		m.waker.Wake()
 	}
-}
-
-// noteNewFaults makes the agent report its hardware at once. The caller holds m.mu.
-func (m *machine) noteNewFaults() {
-	m.faultsChanged = true
-	m.hardwareSentAt = time.Time{}
-	if m.interruptPoll != nil {
-		m.interruptPoll()
-	}
-}
-
-// isHardwareDue reports whether it is time for the agent to send its hardware inventory again.
-// The caller holds m.mu.
-func (m *machine) isHardwareDue() bool {
-	return time.Since(m.hardwareSentAt) >= api.DiskVerdictInterval
-}
-
-// untilFaultsChange returns a context for a poll. The context also ends when the machine's injected
-// faults change, or at once if they have changed since the last call of linkedNode.Describe.
-func (m *machine) untilFaultsChange(ctx context.Context) (context.Context, context.CancelFunc) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	ctx, cancel := context.WithCancel(ctx)
-	m.interruptPoll = cancel
-	if m.faultsChanged {
-		cancel()
-	}
-	return ctx, cancel
 }

@@ -11,7 +11,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/sim/hypervisor"
 	"muster.internal/internal/sys/ctxtime"
@@ -28,7 +27,7 @@ type guestHost struct {
 	host    atomic.Pointer[hypervisor.Host] // nil until the first declaration
 
 	declared chan struct{} // wakes guestHost.run after each declaration
-	changed  chan struct{} // holds a value while a change of a guest's status is still unreported
+	onChange func()        // is called when a guest's status has changed
 	stop     func()
 }
 
@@ -36,7 +35,7 @@ type guestHost struct {
 // Calling stop on the result ends that work and powers the guests off.
 func (m *machine) startGuests(ctx context.Context, nodeID func() string) *guestHost {
 	ctx, cancel := context.WithCancel(ctx)
-	g := &guestHost{network: m.guests, nodeID: nodeID, declared: make(chan struct{}, 1), changed: make(chan struct{}, 1)}
+	g := &guestHost{network: m.guests, nodeID: nodeID, declared: make(chan struct{}, 1), onChange: m.waker.Wake}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -63,7 +62,7 @@ func (g *guestHost) run(ctx context.Context) {
 		h := g.host.Load()
 		for h.IsMigrating() && ctxtime.Sleep(ctx, guestStepTime) == nil {
 			if h.Step() {
-				notify(g.changed)
+				g.onChange()
 			}
 		}
 	}
@@ -131,33 +130,4 @@ func (g *guestHost) console(ctx context.Context, name string, in io.Reader, out 
 		}
 	}
 	return nil
-}
-
-// markReported clears the signal that a guest's status has changed.
-func (g *guestHost) markReported() {
-	select {
-	case <-g.changed:
-	default:
-	}
-}
-
-// pollUntilChange calls poll, and cancels it when a guest's status changes, so that the change is
-// reported soon, as the real agent does. A poll that was canceled for this reason returns an empty
-// response.
-func (g *guestHost) pollUntilChange(parent context.Context, poll func(context.Context) (api.LinkResponse, error)) (api.LinkResponse, error) {
-	ctx, cancel := context.WithCancel(parent)
-	defer cancel()
-	go func() {
-		select {
-		case <-g.changed:
-			cancel()
-			notify(g.changed) // keep the signal for the next poll, in case this poll had already ended
-		case <-ctx.Done():
-		}
-	}()
-	response, err := poll(ctx)
-	if err != nil && ctx.Err() != nil && parent.Err() == nil {
-		return api.LinkResponse{NextSeconds: 1}, nil
-	}
-	return response, err
 }

@@ -84,7 +84,7 @@ func (m *machine) checkLocalBoot(ctx context.Context, start agent.Boot, cred set
 	if start.Role != agent.RoleNode {
 		return fmt.Errorf("refusing to boot from disk: %s", start.Reason)
 	}
-	c, err := client.New(cred.URL, cred.APIKey, client.Trust{CA: []byte(cred.CA)})
+	c, err := client.New(cred.Addresses(), cred.APIKey, client.Trust{CA: []byte(cred.CA)})
 	if err != nil {
 		return err
 	}

@@ -216,20 +216,20 @@ func (r *journalReader) Follow(ctx context.Context, emit func(api.LogLine)) erro
 
 // simulateLoad returns a load that grows with the node's workloads, differs between nodes
 // and drifts over time.
-func (n *nodeTransport) simulateLoad() *api.Load {
+func (l *linkedNode) simulateLoad() *api.Load {
 	const gigabyte = 1e9
-	n.m.mu.Lock()
-	cpus := int(n.m.hw.LogicalCPUs())
-	memory := n.m.hw.MemoryMiB << 20
+	l.m.mu.Lock()
+	cpus := int(l.m.hw.LogicalCPUs())
+	memory := l.m.hw.MemoryMiB << 20
 	// seed is a fixed number in [0, 1) for each machine.
-	seed := float64(crc32.ChecksumIEEE([]byte(n.m.hw.EffectiveUUID()))%1000) / 1000
-	n.m.mu.Unlock()
-	n.journal.mu.Lock()
-	base := min(0.03+0.1*seed+0.08*float64(len(n.journal.running)), 0.7)
-	n.journal.mu.Unlock()
+	seed := float64(crc32.ChecksumIEEE([]byte(l.m.hw.EffectiveUUID()))%1000) / 1000
+	l.m.mu.Unlock()
+	l.journal.mu.Lock()
+	base := min(0.03+0.1*seed+0.08*float64(len(l.journal.running)), 0.7)
+	l.journal.mu.Unlock()
 
 	// The busy share of the CPUs follows a sine wave around base. swing is the wave's relative amplitude.
-	uptime := time.Since(n.bootedAt)
+	uptime := l.Moment().Up
 	busy := func(swing float64) float64 { return base * (1 + swing*math.Sin(uptime.Minutes()+2*math.Pi*seed)) }
 	average := func(swing float64) float64 { return math.Round(100*float64(cpus)*busy(swing)) / 100 }
 	usage := func(share, total float64) api.Usage {

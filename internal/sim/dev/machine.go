@@ -17,10 +17,10 @@ import (
 	"time"
 
 	"muster.internal/client"
-	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/burnjob"
 	"muster.internal/internal/host/busclient"
+	"muster.internal/internal/host/nodeclient"
 	"muster.internal/internal/host/quorumpeer"
 	"muster.internal/internal/proto/dhcp"
 	"muster.internal/internal/proto/setup"
@@ -81,12 +81,9 @@ type machine struct {
 
 	mu sync.Mutex // guards hw, because scripts run concurrently with the bus client
 	hw *sim.Machine
-	// The next five fields are guarded by mu too.
-	hardwareSentAt time.Time // when the agent last sent the inventory; zero if sending is due
-	faultsChanged  bool      // the injected faults have changed since the agent last described the machine
-	interruptPoll  func()    // cancels the agent's current poll
-	cmdline        string    // the kernel command line of this boot
-	isOnTrial      bool      // this boot tries a new image; if the agent never connects, the next boot is from disk
+	// The next two fields are guarded by mu too.
+	cmdline   string // the kernel command line of this boot
+	isOnTrial bool   // this boot tries a new image; if the agent never connects, the next boot is from disk
 
 	// The remaining fields are for nodes that apply declarations (Config.Linked), and
 	// survive a reboot.
@@ -95,11 +92,10 @@ type machine struct {
 	node      *sim.Node
 	peers     *quorumpeer.Switch  // shared by all machines
 	guests    *hypervisor.Network // shared by all machines
-	identity  credential.Identity
-	rekeyed   setup.Credential // the new credential after a key rotation, when runNode returns errRekeyed
-	address   string           // valid for this boot only
-	image     string           // valid for this boot only
-	installer sim.ImageDriver  // valid for this boot only; setUp fills in its Driver field
+	waker     nodeclient.Waker    // interrupts the agent's poll
+	address   string              // valid for this boot only
+	image     string              // valid for this boot only
+	installer sim.ImageDriver     // valid for this boot only; setUp fills in its Driver field
 	boots     int
 	standing  erasejob.Standing // whether the control plane has accepted the credential in this boot
 }
@@ -402,63 +398,61 @@ func (m *machine) setUp(env map[string]string, report func(setup.Progress)) agen
 	return result
 }
 
-// runAgent calls runNode, and calls it again with the new credential whenever the agent key is rotated.
+// runAgent runs a machine that has a credential. With Config.Linked, it polls for declarations and applies
+// them, and otherwise it only sends heartbeats. If stopIfRefused is set, runAgent returns agent.ErrRefused
+// when the control plane rejects the credential.
 func (m *machine) runAgent(ctx context.Context, cred setup.Credential, stopIfRefused bool) error {
-	err := m.runNode(ctx, cred, stopIfRefused)
-	for errors.Is(err, errRekeyed) {
-		err = m.runNode(ctx, m.rekeyed, false)
+	// A new system first sends heartbeats until the control plane accepts it. A machine that has retired
+	// never gets further, because its disks still hold the revoked credential.
+	if stopIfRefused || !m.hasRunAgent(cred) {
+		if err := m.runHeartbeat(ctx, cred, stopIfRefused); !errors.Is(err, errAccepted) {
+			return err
+		}
 	}
-	return err
+	return m.runLink(ctx, cred)
 }
 
-// runNode authenticates and then sends heartbeats indefinitely. With Config.Linked, an
-// accepted node also polls for declarations and applies them. If stopIfRefused is set, runNode
-// returns agent.ErrRefused when the control plane rejects the credential.
-func (m *machine) runNode(ctx context.Context, cred setup.Credential, stopIfRefused bool) error {
-	c, err := client.New(cred.URL, cred.APIKey, client.Trust{CA: []byte(cred.CA)})
+// errAccepted ends the heartbeats of a machine that goes on to poll for declarations.
+var errAccepted = errors.New("the control plane has accepted the credential")
+
+// runHeartbeat calls agent.RunHeartbeat. With Config.Linked, it returns errAccepted as soon as it can.
+func (m *machine) runHeartbeat(ctx context.Context, cred setup.Credential, stopIfRefused bool) error {
+	c, err := client.New(cred.Addresses(), cred.APIKey, client.Trust{CA: []byte(cred.CA)})
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	ctx, cancelBoot := context.WithCancelCause(ctx)
-	var linkDone sync.WaitGroup
-	defer linkDone.Wait()
-	defer cancelBoot(nil)
-	l := &transport{ctx: ctx, m: m, api: c, attempt: cred.Attempt, onAccepted: func() {}}
-	if m.linked {
-		l.onAccepted = sync.OnceFunc(func() { linkDone.Go(func() { m.runLink(ctx, cancelBoot, l, cred) }) })
-	}
-	err = agent.RunHeartbeat(l, stopIfRefused)
-	if cause := stopCause(ctx); cause != nil {
-		return cause
-	}
-	return err
+	return agent.RunHeartbeat(&transport{ctx: ctx, m: m, api: c, attempt: cred.Attempt}, stopIfRefused)
 }
 
-// A transport connects a simulated node to the control plane.
+// newRefreshRequest describes the machine, whose credential comes from the given attempt at its setup. The
+// caller holds m.mu.
+func (m *machine) newRefreshRequest(attempt int64) (r api.RefreshRequest, err error) {
+	r = api.RefreshRequest{Hostname: m.hw.Hostname, Attempt: attempt, Sysinfo: m.hw.Sysinfo(api.Build), Version: api.Build}
+	r.Disks, err = m.hw.Survey()
+	r.FirstBoot = m.hw.FirstBoot()
+	return r, err
+}
+
+// A transport carries a simulated node's heartbeats to the control plane.
 type transport struct {
 	ctx        context.Context
 	m          *machine
 	api        api.AgentService
 	attempt    int64
-	onAccepted func() // called when the control plane accepts the node
+	isAccepted bool // the control plane has accepted a refresh
 }
 
 // Refresh implements agent.Transport.
 func (l *transport) Refresh() error {
 	l.m.mu.Lock()
-	r := api.RefreshRequest{Hostname: l.m.hw.Hostname, Attempt: l.attempt, Sysinfo: l.m.hw.Sysinfo(api.Build), Version: api.Build}
-	var err error
-	r.Disks, err = l.m.hw.Survey()
-	r.FirstBoot = l.m.hw.FirstBoot()
+	r, err := l.m.newRefreshRequest(l.attempt)
 	l.m.mu.Unlock()
 	if err != nil {
 		return err
 	}
 	_, err = l.api.Refresh(l.ctx, r)
-	if err == nil {
-		l.onAccepted()
-	}
+	l.isAccepted = err == nil
 	l.m.standing.Note(err) // record whether the control plane accepted the credential
 	return err
 }
@@ -481,4 +475,9 @@ func (l *transport) Log(text string) {
 func (l *transport) Rand() float64 { return rand.Float64() }
 
 // Pause implements agent.Transport.
-func (l *transport) Pause(d time.Duration) error { return ctxtime.Sleep(l.ctx, d) }
+func (l *transport) Pause(d time.Duration) error {
+	if l.isAccepted && l.m.linked {
+		return errAccepted
+	}
+	return ctxtime.Sleep(l.ctx, d)
+}

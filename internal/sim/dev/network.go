@@ -2,11 +2,31 @@ package dev
 
 import (
 	"fmt"
+	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 
 	"muster.internal/api/resource"
 )
+
+// route is the node's client.Addresses.Proxy, which net/http consults for every request. It names no proxy,
+// and fails the request while the applied network cuts the node off.
+func (l *linkedNode) route(*http.Request) (*url.URL, error) {
+	if err := l.noRoute.Load(); err != nil {
+		return nil, *err
+	}
+	return nil, nil
+}
+
+// updateRoute makes the node's requests follow the network that is applied now.
+func (l *linkedNode) updateRoute() {
+	if err := l.m.checkNetwork(); err != nil {
+		l.noRoute.Store(&err)
+	} else {
+		l.noRoute.Store(nil)
+	}
+}
 
 // checkNetwork returns an error if the node's network resource has moved its address to a VLAN.
 // In the simulation the control plane cannot be reached from any VLAN. That lets users try a change

@@ -1,61 +1,52 @@
 package dev
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"os"
 	"sync/atomic"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/client"
-	"muster.internal/internal/credential"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/burnjob"
 	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/logstream"
+	"muster.internal/internal/host/nodeclient"
+	"muster.internal/internal/host/patchjob"
 	"muster.internal/internal/proto/overlaykey"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sim/hypervisor"
-	"muster.internal/internal/sys/ctxtime"
-
-	"muster.internal/api"
 )
 
-// A linkedNode is a simulated node that applies declarations to sim.FakeResources using
-// the real agent logic. workload.go decides which workloads run and are healthy.
+// A linkedNode is the nodeclient.Machine for one boot of a simulated node. It applies declarations to
+// sim.FakeResources. workload.go decides which workloads run and are healthy.
+//
+// Only the agent's main loop may use the Session and the node, except that m.mu guards the node's packages
+// and changes of its identity.
 type linkedNode struct {
 	*sim.Session
-	transport *nodeTransport
-}
+	m    *machine
+	node *sim.Node
+	ctx  context.Context // ends with this boot
 
-// A nodeTransport implements sim.Transport for one boot of a node.
-type nodeTransport struct {
-	*transport
-	cancel     context.CancelCauseFunc // ends this boot
-	cred       setup.Credential
-	certClient *client.Client // authenticates with the node certificate
-	bootedAt   time.Time
-	journal    *journal
-	logs       *logstream.Server
-	erasures   *erasejob.Runner
-	burnIn     *burnjob.Runner
-	quorum     *diskLock
-	hasTasks   bool // the declaration has module commands to repeat
-	patched    bool // a patch has installed updates, and the apply that must follow has not run yet
-	installing patchJob
-	guests     *guestHost
-	declared   *resource.Declaration         // the declaration that was last applied
-	polling    atomic.Pointer[client.Client] // a copy of certClient from the last poll, which the goroutines that erase disks can read safely
-}
+	contact nodeclient.Contact
+	journal *journal
+	quorum  *diskLock
+	patches *patchjob.Runner
 
-var _ sim.Transport = (*nodeTransport)(nil)
+	noRoute    atomic.Pointer[error] // why the applied network cuts the node off; nil if it does not
+	hasPatched atomic.Bool           // a patch has installed updates, and waits for an apply
+	// inventoryRequests carries the requests of finished erasures for a new inventory. The main loop closes
+	// each request's channel once it has tried to send the inventory.
+	inventoryRequests chan chan struct{}
+}
 
 // newNode returns a simulated Debian system on which nothing has been declared yet.
 func (m *machine) newNode() *sim.Node {
@@ -77,111 +68,190 @@ func (m *machine) newNode() *sim.Node {
 	return node
 }
 
-// runLink runs the agent's main loop, which polls for declarations and applies them,
-// until ctx is done. The simulated resources exist only in memory, so the agent creates them
-// again after the simulation is restarted.
-func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFunc, l *transport, cred setup.Credential) {
+// hasRunAgent reports whether the node's client has run with this credential since the simulation started.
+func (m *machine) hasRunAgent(cred setup.Credential) bool {
+	return m.node != nil && m.node.Credentials.Current.APIKey == cred.APIKey
+}
+
+// runLink runs the agent's client of the control plane, until ctx is done or the node reboots, powers off
+// or retires. The simulated resources exist only in memory, so the agent creates them again after the
+// simulation is restarted.
+func (m *machine) runLink(ctx context.Context, cred setup.Credential) error {
+	addresses, err := client.NewAddresses(cred.Addresses(), nil, nil)
+	if err != nil {
+		return err
+	}
+	ctx, endBoot := context.WithCancelCause(ctx)
+	defer endBoot(nil)
+	l := m.bootNode(ctx, endBoot, cred)
+	addresses.Proxy = l.route
+	addresses.OnFailover = func(f client.Failover) { l.log(f.String()) }
+
+	config := l.Config(addresses, l.log)
+	config.Machine, config.Store = l, diskStore{&l.node.Store, l}
+	config.Waker, config.Standing, config.Contact = &m.waker, &m.standing, &l.contact
+	l.startSubsystems(&config)
+	err = nodeclient.Run(ctx, config)
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return err
+}
+
+// bootNode starts the node's system from the image of this boot.
+func (m *machine) bootNode(ctx context.Context, endBoot context.CancelCauseFunc, cred setup.Credential) *linkedNode {
 	if m.node == nil {
 		m.node = m.newNode()
 	}
 	m.mu.Lock()
-	m.node.Facts.UUID = m.hw.EffectiveUUID()
-	m.node.Facts.Hostname = m.hw.Hostname
-	m.node.Address = m.address
-	if m.node.Packages == nil || m.node.Image != m.image {
+	defer m.mu.Unlock()
+	node := m.node
+	if !m.hasRunAgent(cred) { // after a new setup, the previous node's certificate is gone
+		node.Credentials = nodeclient.Credentials{}
+	}
+	node.Credentials.Current = cred
+	node.Facts.UUID = m.hw.EffectiveUUID()
+	node.Facts.Hostname = m.hw.Hostname
+	node.Address = m.address
+	if node.Packages == nil || node.Image != m.image {
 		// Each image has its own root file system, so a new image brings its own packages.
-		m.node.Packages = simulatedPackages(api.ParseImageRef(m.image).Name, m.securityUpdates)
+		node.Packages = simulatedPackages(api.ParseImageRef(m.image).Name, m.securityUpdates)
 	}
-	m.node.Image = m.image
-	m.hardwareSentAt = time.Time{}
-	m.mu.Unlock()
+	node.Image = m.image
 	m.boots++
+	m.waker.Take() // the first inventory covers what has happened while the machine was off
 
-	// Start the subsystems that run beside the main loop.
-	n := &nodeTransport{
-		transport: &transport{ctx: ctx, m: m, api: l.api, attempt: l.attempt},
-		cancel:    cancelBoot, cred: cred, bootedAt: time.Now(),
+	l := &linkedNode{
+		m: m, node: node, ctx: ctx, journal: newJournal(m.hw.Hostname),
+		inventoryRequests: make(chan chan struct{}, api.MaxOpenErasures),
 	}
-	n.journal = newJournal(m.node.Facts.Hostname)
-	n.logs = logstream.NewServer(ctx, n.journal.sources)
-	n.erasures = erasejob.NewRunner(ctx, erasingNode{erasingMachine{m}, n}, eraseStep)
-	n.burnIn = burnjob.NewRunner(ctx, burningMachine{m}, n.Log)
-	n.quorum = m.startQuorum(ctx, n.Log)
-	n.guests = m.startGuests(ctx, n.Node)
-	n.logs.Console = n.guests.console
-	m.node.Hypervisor = n.guests
+	l.Session = node.PowerOn(nodeclient.NewSystemClock(fmt.Sprint("boot ", m.boots)), bootPower{endBoot})
+	l.updateRoute()
+	return l
+}
 
-	err := agent.Run(&linkedNode{m.node.PowerOn(n), n})
+// startSubsystems starts the parts of the agent that run beside its main loop, and adds them to config.
+func (l *linkedNode) startSubsystems(config *nodeclient.Config) {
+	ctx, m := l.ctx, l.m
+	guests := m.startGuests(ctx, l.nodeID)
+	l.node.Hypervisor = guests
+	l.quorum = m.startQuorum(ctx, l.log)
+	l.patches = patchjob.NewRunner(ctx, l.patch, l.log)
+	config.Logs = logstream.NewServer(ctx, l.journal.sources)
+	config.Logs.Console = guests.console
+	config.Subsystems = append(config.Subsystems,
+		nodeclient.Quorum(l.quorum.Peer, l.log),
+		nodeclient.Background(config.Clock.Go(ctx, l.quorum.watchKeys)),
+		nodeclient.Background(guests.stop),
+		nodeclient.BurnIn(burnjob.NewRunner(ctx, burningMachine{m}, l.log)),
+		nodeclient.Erasures(erasejob.NewRunner(ctx, erasingNode{erasingMachine{m}, l}, eraseStep)),
+		nodeclient.Patches(l.patches),
+		&pollHooks{l: l},
+	)
+}
 
-	n.guests.stop()
-	n.quorum.Close()
-	n.burnIn.Stop()
-	n.erasures.Close()
-	n.logs.Close()
-	if n.certClient != nil {
-		n.certClient.Close()
-	}
-	if ctx.Err() == nil {
-		cancelBoot(err) // the main loop has ended by itself, which means that the node was retired
+// nodeID returns the ID in the node's certificate, or "". It is safe for concurrent use.
+func (l *linkedNode) nodeID() string {
+	l.m.mu.Lock()
+	defer l.m.mu.Unlock()
+	return l.node.NodeID()
+}
+
+// log records a message of the agent. It drops messages during shutdown.
+func (l *linkedNode) log(text string) {
+	if l.ctx.Err() == nil {
+		l.journal.logAgent(text)
+		l.m.emitf(StageNode, "%s", text)
 	}
 }
 
-// Apply implements agent.Link and logs the outcome.
+// Apply implements agent.Applier and logs the outcome.
 func (l *linkedNode) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
-	l.transport.logs.SetDeclaration(d)
-	l.transport.erasures.SetDeclaration(d)
-	l.transport.declared = d
 	if trigger == agent.TriggerCutOff {
-		l.transport.m.disableLocalBoot()
+		l.m.disableLocalBoot()
 	}
-	end, err := l.transport.quorum.beginApply(d, trigger)
+	end, err := l.quorum.beginApply(d, trigger)
 	defer end()
 	if err != nil {
 		return resource.Report{}, err
 	}
-	if err := l.transport.installDeclaredPackages(d); err != nil {
+	if err := l.installDeclaredPackages(d); err != nil {
 		return resource.Report{}, err
 	}
 	r, err := l.Session.Apply(d, trigger)
-	l.transport.journal.recordApply(d, r)
+	l.updateRoute()
+	l.journal.recordApply(d, r)
 	if err != nil {
 		return r, err
 	}
 	if r.Summary() != "" {
 		resources := api.Count(len(d.Resources), "resource")
-		l.transport.Log(fmt.Sprintf("applied declaration generation %d: %s, %s", d.Generation, resources, r.Outcome))
+		l.log(fmt.Sprintf("applied declaration generation %d: %s, %s", d.Generation, resources, r.Outcome))
 	}
 	return r, nil
 }
 
-// Describe implements agent.Link. It first copies the current state of the storage pool and the EFI
-// partitions into the node's profile, so that the report includes the agent's changes to them. It also
-// sends the hardware inventory when that is due.
-func (l *linkedNode) Describe() error {
-	m := l.transport.m
-	m.mu.Lock()
-	m.faultsChanged = false
-	m.node.Profile.Pool = m.hw.PoolStatus()
-	m.node.Profile.LocalBoot = m.hw.LocalBoot(m.image)
-	m.node.FirstBoot = m.hw.FirstBoot()
-	err := m.updateEFIPartitions()
-	m.mu.Unlock()
-	if err != nil {
-		return err
+// TakeTrigger implements agent.Applier.
+func (l *linkedNode) TakeTrigger() string {
+	if l.hasPatched.Swap(false) {
+		return agent.TriggerPatch
 	}
+	if l.quorum.takeNewKeys() {
+		return agent.TriggerDisk
+	}
+	return ""
+}
+
+// Health implements nodeclient.HealthSource. It probes first, because nothing probes in the background.
+func (l *linkedNode) Health() ([]api.PlacementHealth, bool) {
+	l.Probe(l.ctx)
+	all, complete := l.Session.Health()
+	if complete {
+		l.journal.recordHealth(all)
+	}
+	return all, complete
+}
+
+// Inventory implements nodeclient.InventorySource.
+func (l *linkedNode) Inventory() (nodeclient.Inventory, error) {
+	var waiting []chan struct{} // the erasures that wait for this inventory
+	for len(l.inventoryRequests) > 0 {
+		waiting = append(waiting, <-l.inventoryRequests)
+	}
+	all, err := l.describe()
+	all.Done = func() {
+		for _, sent := range waiting {
+			close(sent)
+		}
+	}
+	return all, err
+}
+
+// describe returns the session's inventory, completed with the current state of the simulated hardware.
+func (l *linkedNode) describe() (all nodeclient.Inventory, err error) {
+	m, profile, cred := l.m, &l.node.Profile, l.node.Credentials.Current
 	// A simulated node opens no WireGuard tunnel, so its overlay key need not be secret.
-	key := overlaykey.Derive(sha256.Sum256([]byte(l.transport.cred.APIKey)), l.Node())
-	m.node.Profile.OverlayKey, m.node.Profile.OverlayProof = key.Public, key.Proof
-	if err := l.Session.Describe(); err != nil {
-		return err
-	}
+	key := overlaykey.Derive(sha256.Sum256([]byte(cred.APIKey)), l.node.NodeID())
+	profile.OverlayKey, profile.OverlayProof = key.Public, key.Proof
+
 	m.mu.Lock()
-	due := m.isHardwareDue()
-	m.mu.Unlock()
-	if due {
-		return l.transport.reportHardware(l.transport.certClient)
+	defer m.mu.Unlock()
+	if l.contact.IsAccepted() {
+		if err := m.updateEFIPartitions(); err != nil {
+			return all, err
+		}
 	}
-	return nil
+	profile.Pool, profile.LocalBoot = m.hw.PoolStatus(), m.hw.LocalBoot(m.image)
+	if all, err = l.Session.Inventory(); err != nil {
+		return all, err
+	}
+	refresh, err := m.newRefreshRequest(cred.Attempt)
+	if err != nil {
+		return all, err
+	}
+	hardware, err := m.hw.Hardware()
+	all.Refresh, all.Hardware = &refresh, &hardware
+	return all, err
 }
 
 // A savedPool implements sim.PoolMembership, and saves each change with the machine.
@@ -210,251 +280,48 @@ func (p savedPool) Reattach(identity string) error {
 // run only between polls.
 const taskPollLimit = 4500 * time.Millisecond
 
-// Next implements agent.Link.
-func (l *linkedNode) Next(p api.LinkPoll) (api.LinkResponse, error) {
-	l.transport.hasTasks = !l.Tasks.Idle() // keeps the poll short while modules have commands to repeat
-	return l.Session.Next(p)
+// pollHooks is the subsystem that adds the node's load to each poll, and keeps the polls short while
+// modules have commands to repeat.
+type pollHooks struct {
+	nodeclient.NoHooks
+	l         *linkedNode
+	taskTimer *time.Timer // ends the current poll; nil if no poll was limited yet
 }
 
-// Health implements agent.Link.
-func (l *linkedNode) Health() error {
-	l.transport.guests.markReported() // the report below covers any change in a virtual machine's status
-	l.Probe()
-	return l.Session.Health()
-}
-
-// Call implements sim.Transport. It skips refresh requests, because the node sent one
-// before it started the agent's main loop.
-func (n *nodeTransport) Call(what string, in, out any) (err error) {
-	if err := n.m.checkNetwork(); err != nil {
-		return err
+func (s *pollHooks) BeforePoll(p *nodeclient.Poll) {
+	p.Request.Load = s.l.simulateLoad()
+	if p.Request.Busy {
+		return
 	}
-	switch v := in.(type) {
-	case api.StoredQuery:
-		*out.(*api.StoredDocuments), err = n.certClient.LinkStored(n.ctx, v)
-	case api.RefreshRequest:
-	case api.Profile:
-		if err := n.certClient.LinkProfile(n.ctx, v); err != nil {
-			return err
-		}
-		err = n.reportHardware(n.certClient)
-	case api.Software:
-		*out.(*api.SoftwareReceipt), err = n.certClient.LinkSoftware(n.ctx, v)
-	case api.Services:
-		err = n.certClient.LinkServices(n.ctx, v)
-	case []resource.Owned:
-		err = n.certClient.SetLinkOwned(n.ctx, v)
-	case api.DeclarationDigests:
-		err = n.certClient.SetLinkDigests(n.ctx, v)
-	case []api.PlacementHealth:
-		n.journal.recordHealth(v)
-		err = n.certClient.SetLinkHealth(n.ctx, n.logs.AnnotateHealth(v))
-	case resource.Report:
-		err = n.certClient.LinkReport(n.ctx, n.logs.AnnotateReport(v))
-	case api.LinkPoll:
-		response := out.(*api.LinkResponse)
-		v.Load = n.simulateLoad()
-		v.Erasing = n.erasures.Erasing()
-		v.BurnIn = n.burnIn.Current()
-		v.Patching = n.installing.ID
-		n.m.progress.reach(Polling)
-		*response, err = n.poll(v)
-		n.m.standing.Note(err) // records whether the control plane still accepts the node's credential
-		// Pass the response on to the subsystems for log streams, burn-in tests and disk erasures.
-		n.logs.Start(*response, n.cred, n.certClient)
-		n.polling.Store(n.certClient)
-		n.burnIn.Follow(response.BurnIn, n.certClient)
-		n.erasures.Start(response.Erasures, n.certClient)
-		if err != nil {
-			return err
-		}
-		err = n.advancePatch(response.Patch, cmp.Or(response.Declaration, n.declared))
-	case nil: // sim.CallMirror is the only call without a request
-		*out.(*[]resource.Owned), err = n.certClient.LinkOwned(n.ctx)
-	default:
-		err = fmt.Errorf("simulated node does not support call %q", what)
+	if s.l.contact.IsAccepted() { // the first poll of a boot may precede any contact
+		s.l.m.progress.reach(Polling)
 	}
-	return err
-}
-
-// mirrorDownFile names a file in the state directory. While the file exists, the package mirror is
-// unreachable, so the preparation of a patch fails.
-const mirrorDownFile = "mirror-down"
-
-// patch carries out a patch instruction at once, and sends the result to the control plane.
-func (n *nodeTransport) patch(i api.PatchInstruction, d *resource.Declaration) error {
-	if _, err := os.Stat(n.m.mirrorDown); err == nil && i.Stage == api.PatchPrepare {
-		problem := "refreshing the package lists: the mirror is down; delete " + n.m.mirrorDown
-		return n.certClient.LinkPatch(n.ctx, api.PatchResult{ID: i.ID, Error: problem})
+	s.stopTimer()
+	if !s.l.Tasks.Idle() {
+		s.taskTimer = time.AfterFunc(taskPollLimit, s.l.m.waker.Wake)
 	}
-	result := n.m.node.Packages.Patch(i, d, api.ParseImageRef(n.m.node.Image).Name)
-	result.ID = i.ID
-	// The real agent applies its declaration again before it sends the result, because a package may
-	// have overwritten a managed file. Simulated packages overwrite nothing, so here the apply comes
-	// afterward.
-	n.patched = i.Stage == api.PatchInstall
-	return n.certClient.LinkPatch(n.ctx, result)
 }
 
-// Log implements sim.Transport.
-func (n *nodeTransport) Log(text string) {
-	n.journal.logAgent(text)
-	n.transport.Log(text)
-}
+func (s *pollHooks) Close() { s.stopTimer() }
 
-// reportHardware sends the hardware inventory, so that a disk outside the pool can be
-// adopted.
-func (n *nodeTransport) reportHardware(c *client.Client) error {
-	n.m.mu.Lock()
-	h, err := n.m.hw.Hardware()
-	n.m.hardwareSentAt = time.Now()
-	n.m.mu.Unlock()
-	if err == nil {
-		err = c.LinkHardware(n.ctx, h)
+func (s *pollHooks) stopTimer() {
+	if s.taskTimer != nil {
+		s.taskTimer.Stop()
 	}
-	if err != nil {
-		n.m.mu.Lock()
-		n.m.hardwareSentAt = time.Time{} // makes the next Describe try again
-		n.m.mu.Unlock()
-	}
-	return err
-}
-
-// Certify implements sim.Transport.
-func (n *nodeTransport) Certify(renew, rekey bool) error {
-	id := n.m.identity
-	switch {
-	case n.certClient == nil:
-		return n.requestCertificate(id, n.cred.APIKey)
-	case rekey:
-		return n.rekey()
-	case renew || !id.Fresh(time.Now()):
-		return n.requestCertificate(id, n.cred.APIKey)
-	}
-	return nil
-}
-
-// Expunged implements sim.Transport.
-func (n *nodeTransport) Expunged(tombstone string) bool {
-	n.m.standing.HasLeft.Store(true) // the control plane no longer accepts this machine's credential
-	return credential.VerifyTombstone([]byte(n.cred.CA), n.cred.APIKey, tombstone)
-}
-
-// ConfirmStopped implements sim.Transport.
-func (n *nodeTransport) ConfirmStopped() (api.StopReceipt, error) {
-	return n.api.ConfirmStopped(n.ctx, api.StopConfirmation{APIKey: n.cred.APIKey})
 }
 
 // errPoweredOff stops a machine that was expunged or erased.
 var errPoweredOff = errors.New("powered off")
 
-// PowerOff implements sim.Transport.
-func (n *nodeTransport) PowerOff() error {
-	n.cancel(fmt.Errorf("%w after its expunge", errPoweredOff))
+// A bootPower implements sim.Power by ending the current boot.
+type bootPower struct{ endBoot context.CancelCauseFunc }
+
+func (p bootPower) Reboot() error {
+	p.endBoot(busclient.ErrReboot)
 	return nil
 }
 
-// errRekeyed stops runNode so that it restarts with the new agent key.
-var errRekeyed = errors.New("agent key was rotated")
-
-// rekey fetches the next agent key and uses it to certify a new key pair, which revokes
-// the old key.
-func (n *nodeTransport) rekey() error {
-	next, err := n.certClient.LinkKey(n.ctx)
-	if err != nil {
-		return err
-	}
-	if err := n.requestCertificate(credential.Identity{}, next.APIKey); err != nil {
-		return err
-	}
-	n.m.mu.Lock()
-	defer n.m.mu.Unlock()
-	for i := range n.m.hw.Pools {
-		if c := n.m.hw.Pools[i].Credential; c != nil && c.APIKey == n.cred.APIKey {
-			updated := *c
-			updated.APIKey = next.APIKey
-			n.m.hw.Pools[i].Credential = &updated
-		}
-	}
-	n.cred.APIKey = next.APIKey
-	n.m.rekeyed = n.cred
-	n.cancel(errRekeyed)
-	return n.m.save()
-}
-
-// requestCertificate uses apiKey to obtain a certificate for the key pair in id, and makes the node's
-// later calls use that certificate. If id has no key pair, it generates one first.
-func (n *nodeTransport) requestCertificate(id credential.Identity, apiKey string) (err error) {
-	if id.Key == nil {
-		if id, err = credential.NewIdentity(); err != nil {
-			return err
-		}
-	}
-	csr, err := id.Request()
-	if err != nil {
-		return err
-	}
-	trust := client.Trust{CA: []byte(n.cred.CA)}
-	keyClient, err := client.New(n.cred.URL, apiKey, trust)
-	if err != nil {
-		return err
-	}
-	defer keyClient.Close()
-	signed, err := keyClient.LinkCertificate(n.ctx, api.CertificateRequest{CSR: csr})
-	n.m.standing.Note(err) // records whether the control plane still accepts the node's credential
-	if err != nil {
-		return err
-	}
-	if id, err = id.WithPEM(signed.Certificate); err != nil {
-		return err
-	}
-	trust.Pair = id.TLS()
-	certClient, err := client.New(n.cred.URL, "", trust)
-	if err != nil {
-		return err
-	}
-	if n.certClient != nil {
-		n.certClient.Close()
-	}
-	n.m.identity, n.certClient = id, certClient
-	return nil
-}
-
-// Node implements sim.Transport.
-func (n *nodeTransport) Node() string { return n.m.identity.NodeID() }
-
-// DeleteIdentity implements sim.Transport.
-func (n *nodeTransport) DeleteIdentity() error {
-	n.m.identity, n.m.node = credential.Identity{}, nil
-	n.m.disableLocalBoot()
-	return n.quorum.Leave()
-}
-
-// Reboot implements sim.Transport.
-func (n *nodeTransport) Reboot() error {
-	n.cancel(busclient.ErrReboot)
-	return nil
-}
-
-// Sleep implements sim.Transport.
-func (n *nodeTransport) Sleep(d time.Duration) error {
-	_, err := n.quorum.interruptible(n.ctx, func(ctx context.Context) error { return ctxtime.Sleep(ctx, d) })
-	return err
-}
-
-// Moment implements sim.Transport.
-func (n *nodeTransport) Moment() agent.Moment {
-	return agent.Moment{Wall: time.Now(), Boot: fmt.Sprint("boot ", n.m.boots), Up: time.Since(n.bootedAt)}
-}
-
-// stopCause returns the cause of ctx's cancellation if the node stopped itself by rebooting, rekeying,
-// powering off or retiring, and nil otherwise.
-func stopCause(ctx context.Context) error {
-	cause := context.Cause(ctx)
-	for _, deliberate := range []error{busclient.ErrReboot, errRekeyed, errPoweredOff, agent.ErrRetired} {
-		if errors.Is(cause, deliberate) {
-			return cause
-		}
-	}
+func (p bootPower) PowerOff() error {
+	p.endBoot(fmt.Errorf("%w after its expunge", errPoweredOff))
 	return nil
 }

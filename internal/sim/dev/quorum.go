@@ -9,7 +9,7 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"time"
+	"sync/atomic"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -20,12 +20,12 @@ import (
 
 // A diskLock opens a node's simulated encrypted disks, for one boot of the node. It gets their keys by
 // running the real code of a member of the trust quorum, the group of nodes that share the secret
-// from which disk keys are derived. Only the agent's main loop uses it.
+// from which disk keys are derived. Apart from watchKeys, only the agent's main loop uses it.
 type diskLock struct {
 	*quorumpeer.Peer
 	m                 *machine
 	open              map[string]bool  // by disk ID
-	hasEncryptedDisks bool             // the last declaration has encrypted disks
+	hasEncryptedDisks atomic.Bool      // the last declaration has encrypted disks
 	appliedKeys       *quorumpeer.Keys // the quorum's keys at the start of the last apply
 }
 
@@ -98,11 +98,12 @@ func (k *diskLock) mount(d *resource.DataDisk) error {
 // was expunged: it leaves the quorum, and the returned function closes its disks.
 func (k *diskLock) beginApply(d *resource.Declaration, trigger string) (end func(), err error) {
 	if trigger == agent.TriggerCutOff {
-		k.hasEncryptedDisks = false
+		k.hasEncryptedDisks.Store(false)
 		return k.closeDisks, k.Leave()
 	}
+	isEncrypted := func(r resource.Resource) bool { return r.Disk != nil && r.Disk.Encrypted }
+	k.hasEncryptedDisks.Store(slices.ContainsFunc(d.Resources, isEncrypted)) // first, so that watchKeys misses no change
 	k.appliedKeys = k.Keys()
-	k.hasEncryptedDisks = slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.Disk != nil && r.Disk.Encrypted })
 	return func() { k.SetDisks(k.describeDisks(d)) }, nil
 }
 
@@ -121,79 +122,26 @@ func (k *diskLock) describeDisks(d *resource.Declaration) (disks []api.QuorumDis
 	return disks
 }
 
-// needsApply reports whether the keys of the encrypted disks have changed since the last apply.
-func (k *diskLock) needsApply() bool { return k.hasEncryptedDisks && k.Keys() != k.appliedKeys }
+// takeNewKeys reports whether the keys of the encrypted disks have changed since the last apply or call.
+func (k *diskLock) takeNewKeys() bool {
+	keys := k.Keys()
+	hasChanged := keys != k.appliedKeys
+	k.appliedKeys = keys
+	return hasChanged && k.hasEncryptedDisks.Load()
+}
 
-// interruptible calls the given function, and cancels its context when the keys of the encrypted disks
-// change, so that the agent can apply the new keys. In that case interrupted is true and err is nil.
-func (k *diskLock) interruptible(parent context.Context, wait func(context.Context) error) (interrupted bool, err error) {
-	if !k.hasEncryptedDisks {
-		return false, wait(parent)
-	}
-	ctx, cancel := context.WithCancel(parent)
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		defer cancel()
-		for !k.needsApply() && ctx.Err() == nil {
-			select {
-			case <-k.KeysChanged():
-			case <-ctx.Done():
+// watchKeys wakes the agent's main loop whenever the keys of the encrypted disks change, until ctx ends.
+func (k *diskLock) watchKeys(ctx context.Context) {
+	for {
+		select {
+		case <-k.KeysChanged():
+			if k.hasEncryptedDisks.Load() {
+				k.m.waker.Wake()
 			}
-		}
-	}()
-	err = wait(ctx)
-	interrupted = err != nil && ctx.Err() != nil && parent.Err() == nil
-	cancel()
-	<-done
-	if interrupted {
-		return true, nil
-	}
-	return false, err
-}
-
-// poll sends a long poll to the control plane, and then the trust quorum's report if the response
-// asks for it. The poll ends early, with an empty response, when the agent has other work: faults,
-// disk keys or guests have changed, a module's command is due, or a patch has finished.
-func (n *nodeTransport) poll(request api.LinkPoll) (response api.LinkResponse, err error) {
-	request.Quorum = n.quorum.Connect(n.Node(), n.certClient)
-	limited, cancel := n.m.untilFaultsChange(n.ctx)
-	defer cancel()
-	if n.hasTasks {
-		defer time.AfterFunc(taskPollLimit, cancel).Stop()
-	}
-	if n.installing.ID != "" {
-		defer time.AfterFunc(time.Until(n.installing.doneAt), cancel).Stop()
-	}
-	send := func(ctx context.Context) (api.LinkResponse, error) { return n.certClient.LinkNext(ctx, request) }
-	keysChanged, err := n.quorum.interruptible(limited, func(ctx context.Context) (err error) {
-		response, err = n.guests.pollUntilChange(ctx, send)
-		return err
-	})
-	wasCanceledEarly := err != nil && limited.Err() != nil && n.ctx.Err() == nil
-	if keysChanged || wasCanceledEarly {
-		return api.LinkResponse{NextSeconds: 1}, nil
-	}
-	if response.Quorum {
-		if err := n.quorum.Sync(n.ctx); err != nil {
-			n.Log("cannot report on the trust quorum: " + err.Error())
+		case <-ctx.Done():
+			return
 		}
 	}
-	return response, err
-}
-
-// TakeTrigger implements agent.Link.
-func (l *linkedNode) TakeTrigger() string {
-	if l.transport.patched {
-		l.transport.patched = false
-		return agent.TriggerPatch
-	}
-	k := l.transport.quorum
-	if !k.needsApply() {
-		return ""
-	}
-	k.appliedKeys = k.Keys()
-	return agent.TriggerDisk
 }
 
 // poolFiles implements quorumpeer.Store in a machine's pool.

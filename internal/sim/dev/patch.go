@@ -1,0 +1,48 @@
+package dev
+
+import (
+	"os"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+// mirrorDownFile names a file in the state directory. While the file exists, the package mirror is
+// unreachable, so the preparation of a patch fails.
+const mirrorDownFile = "mirror-down"
+
+// patch implements patchjob.Func with the node's simulated packages. An installation takes Delays.Packages,
+// and ends with an apply of d, as on a real node.
+func (l *linkedNode) patch(i api.PatchInstruction, d *resource.Declaration) api.PatchResult {
+	if _, err := os.Stat(l.m.mirrorDown); err == nil && i.Stage == api.PatchPrepare {
+		return api.PatchResult{Error: "refreshing the package lists: the mirror is down; delete " + l.m.mirrorDown}
+	}
+	if i.Stage != api.PatchInstall {
+		return l.runPackageManager(i, d)
+	}
+	_ = l.m.wire.Sleep(l.ctx, l.m.delays.Packages) // runPackageManager checks whether the boot has ended
+	result := l.runPackageManager(i, d)
+	if d == nil || result.Error != "" {
+		l.m.waker.Wake() // report the packages as they are now
+		return result
+	}
+	_, err := l.patches.AwaitApply(func() {
+		l.hasPatched.Store(true)
+		l.m.waker.Wake()
+	})
+	if err != nil {
+		return api.PatchResult{Error: "its updates are installed, but its declaration could not be applied: " + err.Error()}
+	}
+	return result
+}
+
+// runPackageManager carries out i at once, unless this boot has ended. Nothing waits for a patchjob.Runner
+// to stop, so it could otherwise change the packages of the next boot.
+func (l *linkedNode) runPackageManager(i api.PatchInstruction, d *resource.Declaration) api.PatchResult {
+	l.m.mu.Lock()
+	defer l.m.mu.Unlock()
+	if err := l.ctx.Err(); err != nil {
+		return api.PatchResult{Error: err.Error()}
+	}
+	return l.node.Packages.Patch(i, d, api.ParseImageRef(l.node.Image).Name)
+}
