@@ -26,7 +26,11 @@ import (
 
 func TestMain(m *testing.M) {
 	systemCommands["declared"] = applyAsDeclared
-	startPackageWatcher = func(*packages.Watcher, context.Context, string, func()) {}
+	startPackageWatcher = func(_ *packages.Watcher, ctx context.Context, _ string, wake func()) {
+		if scans, ok := ctx.Value(packageScanKey{}).(chan func()); ok {
+			scans <- wake
+		}
+	}
 	if as := os.Getenv(asHost); as != "" {
 		if as == "traced" {
 			if err := stopAtCalls(); err != nil {

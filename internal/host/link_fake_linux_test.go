@@ -301,7 +301,12 @@ func (b *testHost) start(p *linkPlane) *process {
 			b.t.Fatal(err)
 		}
 	}
-	ctx, cancel := context.WithCancel(b.t.Context())
+	return b.startWith(b.t.Context())
+}
+
+// startWith starts the agent of an enrolled machine.
+func (b *testHost) startWith(ctx context.Context) *process {
+	ctx, cancel := context.WithCancel(ctx)
 	r := &process{end: cancel, done: make(chan int, 1)}
 	go func() { r.done <- runCommand(ctx, []string{"run", "--state", b.state}, nil, &r.out, &r.out) }()
 	b.t.Cleanup(func() { r.stop() })

@@ -57,6 +57,10 @@ func (w *longPoll) Advance(ctx context.Context) (a api.LinkResponse, done bool, 
 		if missing, lacksSome := errors.AsType[MissingDocuments](err); lacksSome {
 			return api.LinkResponse{Missing: missing}, true, nil
 		}
+		if err != nil && ctx.Err() != nil && w.request.Skipped != nil {
+			// The agent would take any response for a confirmation of the documents that it has skipped.
+			return a, true, api.Problemf(api.CodeUnavailable, "the poll ended before the node's documents were checked")
+		}
 		if err != nil {
 			a, err = retryIfStopping(ctx, a, err)
 			return a, true, err

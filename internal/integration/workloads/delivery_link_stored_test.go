@@ -1,6 +1,7 @@
 package workloads_test
 
 import (
+	"context"
 	"slices"
 	"strings"
 	"testing"
@@ -75,5 +76,16 @@ func TestStoredDigestsAreThoseOfWhatWasSent(t *testing.T) {
 		check("while a name is withheld", "refresh", "report")
 		p.ExecBehindItsBack("DELETE FROM node_mirrors WHERE kind = 'owned'")
 		check("after a loss", "refresh", "report", "owned")
+	})
+}
+
+// A poll that a shutdown cuts short is normally answered without an error.
+func TestUncheckedDocumentsAreNotConfirmed(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		h := p.NewAgent(1)
+		ctx, cancel := context.WithCancel(p.Context())
+		cancel()
+		_, err := p.Control.As(api.Caller{NodeID: h.Node, ServerUUID: h.UUID}).LinkNext(ctx, skipping(api.Profile{}))
+		p.WantProblem(err, api.CodeUnavailable)
 	})
 }
