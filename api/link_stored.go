@@ -36,6 +36,9 @@ type SkippedUploads struct {
 	// Health is the content of the HealthDocument. An agent that has just started sends it along,
 	// because PlacementHealth.Since begins anew with each start, so that the digest cannot match.
 	Health []PlacementHealth `json:"health,omitempty"`
+	// ServicesStartedAt has the StartedAt of each of Services.Running. With these and the poll's boot ID, the
+	// control plane recognizes a ServicesDocument that nothing but a reboot has changed.
+	ServicesStartedAt []int64 `json:"services_started_at,omitempty"`
 	// Starting is set until the control plane has answered a poll of this agent process. The control
 	// plane then records that the machine was seen, as it does for a RefreshRequest.
 	Starting bool `json:"starting,omitempty"`

@@ -310,6 +310,23 @@ func TestExpungedMachineAsksBeforeItChangesAnything(t *testing.T) {
 	}
 }
 
+// A machineWithService has a service that starts at another time in each boot. Its package lists are never
+// refreshed.
+type machineWithService struct {
+	nodeclient.Machine
+	startedAt time.Time
+}
+
+func (m machineWithService) Services() *api.Services {
+	return &api.Services{Running: []api.RunningService{{Name: "ssh.service", StartedAt: m.startedAt.UnixMicro()}}}
+}
+
+func (m machineWithService) Inventory() (nodeclient.Inventory, error) {
+	all, err := m.Machine.Inventory()
+	all.Software.RefreshedAt = time.Time{}
+	return all, err
+}
+
 func TestReturnAfterReboot(t *testing.T) {
 	t.Parallel()
 	p := &countingPlane{realPlane: newRealPlane(t, nil)}
@@ -318,7 +335,7 @@ func TestReturnAfterReboot(t *testing.T) {
 		Profile:   inventory.Profile{Arch: "amd64", OS: "debian", ServiceManager: "systemd", PackageManager: "apt"},
 		Address:   "192.0.2.1",
 		Resources: sim.NewFakeResources(),
-		Packages:  new(sim.Packages),
+		Packages:  sim.NewPackages(false),
 	}
 	description := api.EnrollRequest{ServerUUID: machine, Hostname: "n1", Sysinfo: node.Facts.Sysinfo()}
 	reply, err := nodetest.Enroll(t.Context(), p.Admin.WithToken(""), p.IssueToken(""), description)
@@ -334,6 +351,7 @@ func TestReturnAfterReboot(t *testing.T) {
 	boot := func(id string) (powerOff func()) {
 		clock := nodeclient.NewSystemClock(id)
 		config := node.PowerOn(clock, nil).Config(addresses, func(string) {})
+		config.Machine = machineWithService{config.Machine, time.Now()}
 		powerOff = clock.Go(t.Context(), func(ctx context.Context) { nodeclient.Run(ctx, config) })
 		t.Cleanup(powerOff)
 		return powerOff
@@ -350,6 +368,14 @@ func TestReturnAfterReboot(t *testing.T) {
 	p.saveBatch()
 	if renewed := p.health(); !renewed.Since.After(old.Since) || renewed.Unknown != "" {
 		t.Errorf("after a batch the health is %+v, and it was %+v", renewed, old)
+	}
+	var documents int
+	err = p.Core.DB.ReadPool().QueryRow(`SELECT count(*) FROM node_mirrors WHERE document LIKE '%"boot_id":"second"%'`).Scan(&documents)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if documents != 2 {
+		t.Errorf("%d documents are of the new boot, want the services and the software", documents)
 	}
 	n, err := p.Admin.Node(t.Context(), p.node)
 	if err != nil {

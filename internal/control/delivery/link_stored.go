@@ -19,24 +19,18 @@ import (
 
 var (
 	// storedDigestsQuery selects the name (an api.Document) and the digest of each document that a
-	// node's agent has uploaded, and the content of its health report.
+	// node's agent has uploaded.
 	// The agent's last request to refresh its registration counts as such a document, but only until the
 	// registration changes, because repeating the request may then have another effect.
 	storedDigestsQuery = db.Define("links/stored", `
-SELECT kind, digest, CASE WHEN kind = 'health' THEN document ELSE '' END FROM node_mirrors WHERE node_id = $1
-UNION ALL SELECT 'report', digest, '' FROM node_reports WHERE node_id = $1 AND slot = 'newest'
-UNION ALL SELECT 'refresh', y.refresh_digest, '' FROM sysinfos y JOIN registrations r ON r.server_uuid = y.server_uuid
+SELECT kind, digest FROM node_mirrors WHERE node_id = $1
+UNION ALL SELECT 'report', digest FROM node_reports WHERE node_id = $1 AND slot = 'newest'
+UNION ALL SELECT 'refresh', y.refresh_digest FROM sysinfos y JOIN registrations r ON r.server_uuid = y.server_uuid
  WHERE y.server_uuid = $2 AND y.refresh_seq = r.seq AND r.refreshed_at IS NOT NULL`)
 
-	renewHealthQuery = db.Define("mirrors/renew-health", `
-UPDATE node_mirrors SET reported_at = $3, digest = $4, document = $5 WHERE node_id = $1 AND kind = 'health' AND digest = $2`)
+	renewMirrorQuery = db.Define("mirrors/renew", `
+UPDATE node_mirrors SET reported_at = $4, digest = $5, document = $6 WHERE node_id = $1 AND kind = $2 AND digest = $3`)
 )
-
-// A storedDocument is a row of storedDigestsQuery.
-type storedDocument struct {
-	digest  []byte
-	content string
-}
 
 // MissingDocuments is the error of a poll whose agent has skipped documents that the database lacks.
 type MissingDocuments []api.Document
@@ -51,33 +45,46 @@ func (s *Service) checkSkipped(ctx context.Context, by api.Caller, p api.LinkPol
 	if p.Skipped == nil {
 		return nil
 	}
-	stored := map[api.Document]storedDocument{}
+	stored := map[api.Document][]byte{}
+	var missing MissingDocuments
+	var renewed []renewal
 	err := s.Read(ctx, "reading the digests of an agent's documents", func(r *db.ReadTx) error {
-		return r.Each(storedDigestsQuery, []any{by.NodeID, by.ServerUUID}, func(scan db.Scan) error {
+		missing, renewed = nil, nil
+		err := r.Each(storedDigestsQuery, []any{by.NodeID, by.ServerUUID}, func(scan db.Scan) error {
 			var kind string
-			var d storedDocument
-			err := scan(&kind, &d.digest, &d.content)
-			stored[api.Document(kind)] = d
+			var digest []byte
+			err := scan(&kind, &digest)
+			stored[api.Document(kind)] = digest
 			return err
 		})
+		if err != nil {
+			return err
+		}
+		for _, kind := range slices.Sorted(maps.Keys(p.Skipped.Digests)) {
+			if digest := stored[kind]; len(digest) > 0 && hex.EncodeToString(digest) == p.Skipped.Digests[kind] {
+				continue
+			}
+			found, err := findRenewal(r, by.NodeID, kind, p)
+			if err != nil {
+				return err
+			}
+			if found == nil {
+				missing = append(missing, kind)
+				continue
+			}
+			renewed = append(renewed, *found)
+		}
+		return nil
 	})
 	if err != nil {
 		return err
 	}
-	var missing MissingDocuments
-	for _, kind := range slices.Sorted(maps.Keys(p.Skipped.Digests)) {
-		d, found := stored[kind]
-		switch {
-		case found && hex.EncodeToString(d.digest) == p.Skipped.Digests[kind]:
-		case kind == api.HealthDocument && isRenewal(d.content, p.Skipped.Health, p.CurrentGeneration):
-			s.renewals.add(by.NodeID, &healthRenewal{s.Now(), d.digest, p.Skipped.Health})
-		default:
-			missing = append(missing, kind)
-		}
+	if len(renewed) > 0 {
+		s.renewals.add(by.NodeID, &nodeRenewals{at: s.Now(), documents: renewed})
 	}
 	// A starting agent does not refresh its registration if the same refresh request is already
 	// stored. The refresh would have recorded that the machine was seen, so record that here.
-	if p.Skipped.Starting && len(stored[api.RefreshDocument].digest) > 0 {
+	if p.Skipped.Starting && len(stored[api.RefreshDocument]) > 0 {
 		s.RecordHeartbeat(s.Now(), by.ServerUUID)
 	}
 	if len(missing) > 0 {
@@ -86,54 +93,120 @@ func (s *Service) checkSkipped(ctx context.Context, by api.Caller, p api.LinkPol
 	return nil
 }
 
-// isRenewal reports whether current has the same results as the stored health report, as reached anew by an
-// agent that has just started. Such results differ only in when, and under which generation of the
-// declaration, they were reached. issued is a generation that the node is known to have been given.
-func isRenewal(stored string, current []api.PlacementHealth, issued int64) bool {
-	var earlier []api.PlacementHealth
-	if json.Unmarshal([]byte(stored), &earlier) != nil || len(earlier) != len(current) {
-		return false
+// A renewal is a document that says the same as the stored one, and differs only because the agent or its
+// machine has restarted. It raises no event, so it is saved together with the node's connection state: in
+// the next batch, or with the answer to a probe, which the planner awaits before it relies on the node's
+// health to stop anything.
+type renewal struct {
+	kind     api.Document
+	replaces []byte // the digest of the stored document
+	content  []byte
+}
+
+// renewers has a function for each kind of document that can be renewed. It returns the stored document
+// with the values that a restart changes taken from the poll, or nil.
+var renewers = map[api.Document]func(stored []byte, p api.LinkPoll) any{
+	api.HealthDocument:   renewHealth,
+	api.ServicesDocument: renewServices,
+	api.SoftwareDocument: renewSoftware,
+}
+
+// findRenewal returns the renewal of a stored document if that has the digest that the poll names, or nil.
+func findRenewal(r *db.ReadTx, nodeID string, kind api.Document, p api.LinkPoll) (*renewal, error) {
+	renew := renewers[kind]
+	if renew == nil {
+		return nil, nil
 	}
-	for i, h := range current {
-		if h.Generation < earlier[i].Generation || h.Generation > issued {
-			return false
+	var digest, stored []byte
+	found, err := r.Get(store.MirrorQuery, []any{nodeID, string(kind)}, new(int64), &digest, &stored)
+	if err != nil {
+		return nil, err
+	}
+	if !found {
+		return nil, nil
+	}
+	document := renew(stored, p)
+	if document == nil {
+		return nil, nil
+	}
+	content, _ := json.Marshal(document) // cannot fail, because the value was decoded from JSON
+	if sum := sha256.Sum256(content); hex.EncodeToString(sum[:]) != p.Skipped.Digests[kind] {
+		return nil, nil
+	}
+	return &renewal{kind: kind, replaces: digest, content: content}, nil
+}
+
+// renewHealth changes when, and under which generation of the declaration, the results were reached. The
+// generation must be one that the node is known to have been given.
+func renewHealth(stored []byte, p api.LinkPoll) any {
+	var all []api.PlacementHealth
+	if json.Unmarshal(stored, &all) != nil || len(all) != len(p.Skipped.Health) {
+		return nil
+	}
+	for i, h := range p.Skipped.Health {
+		if h.Generation < all[i].Generation || h.Generation > p.CurrentGeneration {
+			return nil
 		}
-		earlier[i].Since, earlier[i].Generation = h.Since, h.Generation
+		all[i].Since, all[i].Generation = h.Since, h.Generation
 	}
-	_, want := api.DocumentDigest(earlier)
-	_, got := api.DocumentDigest(current)
-	return len(current) > 0 && got == want
+	return all
 }
 
-// A healthRenewal is a health report for which isRenewal holds. It raises no event, so it is saved together
-// with the node's connection state: in the next batch, or with the answer to a probe, which the planner
-// awaits before it relies on the node's health to stop anything.
-type healthRenewal struct {
-	at       time.Time
-	replaces []byte // the digest of the stored report
-	health   []api.PlacementHealth
+func renewServices(stored []byte, p api.LinkPoll) any {
+	var services api.Services
+	if json.Unmarshal(stored, &services) != nil || len(services.Running) != len(p.Skipped.ServicesStartedAt) {
+		return nil
+	}
+	services.BootID = p.BootID
+	for i, at := range p.Skipped.ServicesStartedAt {
+		services.Running[i].StartedAt = at
+	}
+	return services
 }
 
-// healthRenewals holds the renewals that have not been saved yet.
-type healthRenewals struct {
+func renewSoftware(stored []byte, p api.LinkPoll) any {
+	var summary api.SoftwareSummary
+	if json.Unmarshal(stored, &summary) != nil {
+		return nil
+	}
+	summary.BootID = p.BootID
+	return summary
+}
+
+// nodeRenewals holds the renewals of one node's poll.
+type nodeRenewals struct {
+	at        time.Time
+	documents []renewal
+}
+
+// pendingRenewals holds the renewals that have not been saved yet.
+type pendingRenewals struct {
 	mu     sync.Mutex
-	byNode map[string]*healthRenewal
+	byNode map[string]*nodeRenewals
 }
 
-func (h *healthRenewals) add(nodeID string, r *healthRenewal) {
+func (h *pendingRenewals) add(nodeID string, r *nodeRenewals) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.byNode == nil {
-		h.byNode = map[string]*healthRenewal{}
+		h.byNode = map[string]*nodeRenewals{}
+	}
+	// A later poll may name other documents, as when the first scan of the packages has finished.
+	if earlier := h.byNode[nodeID]; earlier != nil {
+		for _, old := range earlier.documents {
+			if !slices.ContainsFunc(r.documents, func(d renewal) bool { return d.kind == old.kind }) {
+				r.documents = append(r.documents, old)
+			}
+		}
 	}
 	h.byNode[nodeID] = r
 }
 
 // of returns the renewals of the given nodes, by node ID.
-func (h *healthRenewals) of(nodes []presence.NodeSeen) map[string]*healthRenewal {
+func (h *pendingRenewals) of(nodes []presence.NodeSeen) map[string]*nodeRenewals {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	found := map[string]*healthRenewal{}
+	found := map[string]*nodeRenewals{}
 	for _, n := range nodes {
 		if r := h.byNode[n.NodeID]; r != nil {
 			found[n.NodeID] = r
@@ -143,7 +216,7 @@ func (h *healthRenewals) of(nodes []presence.NodeSeen) map[string]*healthRenewal
 }
 
 // remove forgets the saved renewals, but not those that have replaced them meanwhile.
-func (h *healthRenewals) remove(saved map[string]*healthRenewal) {
+func (h *pendingRenewals) remove(saved map[string]*nodeRenewals) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for nodeID, r := range saved {
@@ -153,14 +226,19 @@ func (h *healthRenewals) remove(saved map[string]*healthRenewal) {
 	}
 }
 
-// saveRenewals stores each renewal, unless the node has uploaded another health report since.
-func saveRenewals(t *store.Tx, renewals map[string]*healthRenewal) error {
-	for _, nodeID := range slices.Sorted(maps.Keys(renewals)) {
-		r := renewals[nodeID]
-		document, _ := json.Marshal(r.health) // cannot fail, because the value was decoded from JSON
-		sum := sha256.Sum256(document)
-		if _, err := t.Exec(renewHealthQuery, nodeID, r.replaces, db.Micros(r.at), sum[:], string(document)); err != nil {
-			return err
+// saveRenewals stores each renewal, unless the node has uploaded another such document since.
+func saveRenewals(t *store.Tx, byNode map[string]*nodeRenewals) error {
+	for _, nodeID := range slices.Sorted(maps.Keys(byNode)) {
+		node := byNode[nodeID]
+		for _, r := range node.documents {
+			sum := sha256.Sum256(r.content)
+			_, err := t.Exec(renewMirrorQuery, nodeID, string(r.kind), r.replaces, db.Micros(node.at), sum[:], string(r.content))
+			if err != nil {
+				return err
+			}
+			if r.kind != api.HealthDocument {
+				t.LastSeenOnly = false // the planner may be waiting for a report from the new boot
+			}
 		}
 	}
 	return nil

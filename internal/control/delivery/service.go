@@ -40,7 +40,7 @@ type Service struct {
 	outageAfter time.Duration
 	flaps       *flapTracker // limits health events per node
 	generations generationCache
-	renewals    healthRenewals
+	renewals    pendingRenewals
 	idle        idleCache
 	shared      *sharedCache
 	outageLull  atomic.Pointer[lull] // see emitOutages

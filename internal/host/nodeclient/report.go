@@ -88,7 +88,13 @@ func (c *Client) describeSkipped() *api.SkippedUploads {
 		return nil
 	}
 	skipped := &api.SkippedUploads{Digests: digests, Starting: c.config.Contact.IsReturning()}
-	if digests[api.HealthDocument] == "" || c.uploads.of(api.HealthDocument).wasSent {
+	mayBeRenewal := func(kind api.Document) bool { return digests[kind] != "" && !c.uploads.of(kind).wasSent }
+	if mayBeRenewal(api.ServicesDocument) {
+		for _, service := range c.documents.services.Running {
+			skipped.ServicesStartedAt = append(skipped.ServicesStartedAt, service.StartedAt)
+		}
+	}
+	if !mayBeRenewal(api.HealthDocument) {
 		return skipped
 	}
 	if text, err := json.Marshal(c.documents.health); err == nil && len(text) <= maxHealthInPoll {
