@@ -30,6 +30,8 @@ type Addresses struct {
 	// Transport, unless it is nil, replaces the network, as in a simulation. It returns the transport of a
 	// client with the given Trust, and is responsible for verifying the server. Set it before creating a Client.
 	Transport func(Trust) http.RoundTripper
+	// Clock, unless it is nil, replaces real time, as in a simulation. Set it before creating a Client.
+	Clock Clock
 
 	proxyRoots *x509.CertPool // replaces the system's CAs in tests
 

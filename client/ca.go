@@ -17,30 +17,33 @@ import (
 // A caFollower is an HTTP transport that notices when the control plane replaces its CA, and then
 // fetches and trusts the new CA.
 type caFollower struct {
-	trust    Trust
-	template *http.Transport // only cloned and never used, so that its clones share no connections
-	current  atomic.Pointer[trustedTransport]
-	learning sync.Mutex // held while the new CA is being fetched
+	trust     Trust
+	addresses *Addresses
+	current   atomic.Pointer[trustedTransport]
+	learning  sync.Mutex // held while the new CA is being fetched
 }
 
 // A trustedTransport is a transport that trusts one set of CAs.
 type trustedTransport struct {
-	*http.Transport
+	http.RoundTripper
 	digest string // the api.CADigest of those CAs
 }
 
-// follow wraps transport in a caFollower if t.OnChange is set. It returns transport unchanged if
+func (t *trustedTransport) CloseIdleConnections() {
+	if closer, ok := t.RoundTripper.(interface{ CloseIdleConnections() }); ok {
+		closer.CloseIdleConnections()
+	}
+}
+
+// newFollowingTransport is like newTransport, but returns a caFollower if t.OnChange is set. It does not if
 // t.AnyTime is set, because the client then accepts expired certificates, and a server with an
 // expired certificate must not be able to introduce a new CA.
-func (t Trust) follow(transport *http.Transport) http.RoundTripper {
+func (a *Addresses) newFollowingTransport(t Trust) (http.RoundTripper, error) {
 	if t.OnChange == nil || t.AnyTime {
-		return transport
+		return a.newTransport(t)
 	}
-	f := &caFollower{trust: t, template: transport}
-	if err := f.use(t.Learned); err != nil {
-		return transport // not reached: the transport was configured from t
-	}
-	return f
+	f := &caFollower{trust: t, addresses: a}
+	return f, f.use(t.Learned)
 }
 
 // use switches to a new transport that trusts the given PEM certificates. If none are given, the
@@ -48,13 +51,11 @@ func (t Trust) follow(transport *http.Transport) http.RoundTripper {
 func (f *caFollower) use(learned []byte) error {
 	t := f.trust
 	t.Learned = learned
-	conf, err := t.tlsConfig()
+	transport, err := f.addresses.newTransport(t)
 	if err != nil {
 		return err
 	}
-	next := &trustedTransport{f.template.Clone(), api.CADigest(t.certificates())}
-	next.TLSClientConfig = conf
-	next.TLSNextProto = nil // the clone sets up HTTP/2 for itself
+	next := &trustedTransport{transport, api.CADigest(t.certificates())}
 	if old := f.current.Swap(next); old != nil {
 		old.CloseIdleConnections()
 	}
@@ -94,7 +95,7 @@ const learnTimeout = 5 * time.Second
 // learn fetches the control plane's CAs from host, over a connection that the current CAs verify,
 // and switches to them. It ignores failures, because the next response starts another attempt.
 func (f *caFollower) learn(host string) {
-	ctx, cancel := context.WithTimeout(context.Background(), learnTimeout)
+	ctx, cancel := f.addresses.clock().WithTimeout(context.Background(), learnTimeout)
 	defer cancel()
 	r := &http.Request{
 		Method: http.MethodGet,

@@ -78,7 +78,7 @@ func New(rawURL, token string, t Trust) (*Client, error) {
 
 // NewWithAddresses is like New, for addresses that are saved or shared with other clients.
 func NewWithAddresses(addresses *Addresses, token string, t Trust) (*Client, error) {
-	transport, err := addresses.newTransport(t)
+	transport, err := addresses.newFollowingTransport(t)
 	if err != nil {
 		return nil, err
 	}
@@ -95,7 +95,7 @@ func (a *Addresses) newTransport(t Trust) (http.RoundTripper, error) {
 	if a.Transport != nil {
 		return a.Transport(t), nil
 	}
-	conf, err := t.tlsConfig()
+	conf, err := t.TLSConfig()
 	if err != nil {
 		return nil, err
 	}
@@ -120,7 +120,7 @@ func (a *Addresses) newTransport(t Trust) (http.RoundTripper, error) {
 		return nil, err
 	}
 	separateProxyTLS(transport, a.proxyRoots)
-	return t.follow(transport), nil
+	return transport, nil
 }
 
 // NewWithTransport is like New, but sends requests through transport, which is responsible

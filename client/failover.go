@@ -121,7 +121,7 @@ func (c *Client) roundTrip(req *http.Request, address string, canFailOver bool, 
 	ctx, cancel := context.WithCancelCause(req.Context())
 	var connected, answered atomic.Bool
 	// One timer first limits the time to connect, and then the time between keepalives.
-	timer := time.AfterFunc(c.timeouts.connect, func() {
+	timer := c.addresses.clock().AfterFunc(c.timeouts.connect, func() {
 		hasTimeLimit := canFailOver
 		if connected.Load() {
 			hasTimeLimit = silence > 0

@@ -74,7 +74,7 @@ func retryDelay(attempt int, err error) time.Duration {
 
 // doAttempt sends k once, with the encoded body or nil, and decodes the response into k.out.
 func (c *Client) doAttempt(ctx context.Context, k call, body []byte, timeout time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := c.addresses.clock().WithTimeout(ctx, timeout)
 	defer cancel()
 	var newBody func() io.Reader
 	if body != nil {

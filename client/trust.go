@@ -46,9 +46,9 @@ func (t Trust) certificates() []byte {
 // Trust.Fingerprint. No part of the request was sent.
 var ErrUntrusted = errors.New("the server does not match the pinned CA")
 
-// tlsConfig returns the TLS configuration that t describes, or an error if its CA or fingerprint is
+// TLSConfig returns the TLS configuration that t describes, or an error if its CA or fingerprint is
 // malformed.
-func (t Trust) tlsConfig() (*tls.Config, error) {
+func (t Trust) TLSConfig() (*tls.Config, error) {
 	conf := &tls.Config{MinVersion: tls.VersionTLS13}
 	if t.Pair != nil {
 		conf.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return t.Pair, nil }

@@ -56,13 +56,7 @@ func (c *Control) Start() error {
 	}
 
 	// Build the API, and the console that wraps it.
-	a := httpapi.New(c, httpapi.Options{
-		Version: api.Build, Log: c.cfg.Log, Metrics: c.metrics.handler,
-		OnRequest: c.metrics.observeRequest, OnRefusal: c.Events.ObserveRefusal,
-		Deduplicator: c, CADigest: c.Core.Authority.Digest, Gate: c.Recovery, Addresses: c.Replicas.AddressesHeader,
-		Confine: c.Confinement.Confine, FleetQueue: c.Core.FleetQueue,
-		OnMissedTurn: func(nodeID string) { c.Core.Presence.RecordMissedTurn(c.Core.Now(), nodeID) },
-	})
+	a := httpapi.New(c, c.APIOptions())
 	c.Core.Tasks.Add(task.Task{
 		Name: "lag", Interval: task.Tick, DuringRecovery: true, // agents connect in recovery mode too
 		Run: func(context.Context) error { c.measureQueues(a); return nil },
@@ -95,6 +89,17 @@ func (c *Control) Start() error {
 	c.server = s
 	c.cfg.Log.Info("serving", "listen", l.Addr().String(), "url", c.Core.URL, "fingerprint", c.Fingerprint())
 	return nil
+}
+
+// APIOptions returns the options with which the control plane serves its API.
+func (c *Control) APIOptions() httpapi.Options {
+	return httpapi.Options{
+		Version: api.Build, Log: c.cfg.Log, Metrics: c.metrics.handler,
+		OnRequest: c.metrics.observeRequest, OnRefusal: c.Events.ObserveRefusal,
+		Deduplicator: c, CADigest: c.Core.Authority.Digest, Gate: c.Recovery, Addresses: c.Replicas.AddressesHeader,
+		Confine: c.Confinement.Confine, FleetQueue: c.Core.FleetQueue,
+		OnMissedTurn: func(nodeID string) { c.Core.Presence.RecordMissedTurn(c.Core.Now(), nodeID) },
+	}
 }
 
 // addTasks adds the background tasks that none of the control plane's services adds for itself.

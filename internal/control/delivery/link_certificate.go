@@ -65,7 +65,7 @@ func (op Operations) LinkCertificate(ctx context.Context, r api.CertificateReque
 	return api.Certificate{
 		Certificate: string(pki.EncodeCertificate(cert.Raw)),
 		NotAfter:    cert.NotAfter,
-		RenewAfter:  cert.NotAfter.Add(-api.CertificateTTL / 2),
+		RenewAfter:  cert.NotAfter.Add(-op.Authority.NodeTTL / 2),
 		NodeID:      nodeID,
 	}, nil
 }

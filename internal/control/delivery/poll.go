@@ -52,9 +52,9 @@ const (
 // nextPollSeconds returns the jittered delay before an agent's next poll.
 func nextPollSeconds() int { return 1 + rand.IntN(3) }
 
-// answerKeepalive answers the poll of an agent that is busy applying a declaration. The response has only
+// AnswerKeepalive answers the poll of an agent that is busy applying a declaration. The response has only
 // log requests, and whether the node's quorum assignment has changed.
-func (q *Poll) answerKeepalive(ctx context.Context) (a api.LinkResponse, err error) {
+func (q *Poll) AnswerKeepalive(ctx context.Context) (a api.LinkResponse, err error) {
 	a.NextSeconds = int(api.LinkBusyInterval / time.Second)
 	if a.Logs, err = q.logRequests(ctx); err != nil {
 		return a, err
@@ -116,7 +116,8 @@ type Poll struct {
 // BeginPoll registers an agent's long poll. Most callers use LinkNext instead, which also does the waiting.
 // A simulation with its own clock calls BeginPoll, and must then call Check whenever NodeToWake returns the
 // node, the last plan lists the node in Probes, or the DNS zone or the overlay's peer list has changed.
-// If the error is a MissingDocuments, the caller must send that as api.LinkResponse.Missing.
+// If the error is a MissingDocuments, the caller must send that as api.LinkResponse.Missing. It must answer
+// a poll that has Busy set with AnswerKeepalive.
 func (s *Service) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) (*Poll, error) {
 	// Refuse an agent that is too old before its node counts as connected, so that nothing relies on the node.
 	if err := p.CheckCapability(); err != nil {

@@ -62,7 +62,7 @@ func (w *longPoll) Advance(ctx context.Context) (a api.LinkResponse, done bool, 
 			return a, true, err
 		}
 		if w.request.Busy {
-			a, err = w.poll.answerKeepalive(ctx)
+			a, err = w.poll.AnswerKeepalive(ctx)
 			return a, true, err
 		}
 	}

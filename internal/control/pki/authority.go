@@ -55,6 +55,9 @@ var validFrom = time.Unix(0, 0)
 // If that list lacks the issuer of the server certificate, for example because the client missed a
 // whole rotation, the client gets a server certificate from a version that it listed.
 type Authority struct {
+	// NodeTTL is the lifetime of new node certificates. Only a simulation changes it.
+	NodeTTL time.Duration
+
 	dir         string
 	now, latest func() time.Time
 	names       []string // DNS names and addresses of the server
@@ -85,7 +88,10 @@ func OpenAuthority(dir string, names []string, cas []CA, now, latest func() time
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
-	a := &Authority{dir: dir, now: now, latest: latest, names: serverNames(names), others: map[int64]*tls.Certificate{}}
+	a := &Authority{
+		NodeTTL: api.CertificateTTL,
+		dir:     dir, now: now, latest: latest, names: serverNames(names), others: map[int64]*tls.Certificate{},
+	}
 	_, err := a.Update(cas)
 	return a, err
 }

@@ -27,7 +27,7 @@ func (a *Authority) Sign(ca CA, csr, nodeID, keyID string) (*x509.Certificate, e
 	now := a.now()
 	t := &x509.Certificate{
 		SerialNumber: serial, Subject: pkix.Name{CommonName: nodeID, SerialNumber: keyID},
-		NotBefore: now.Add(-backdated), NotAfter: now.Add(api.CertificateTTL),
+		NotBefore: now.Add(-backdated), NotAfter: now.Add(a.NodeTTL),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 		BasicConstraintsValid: true,
 	}

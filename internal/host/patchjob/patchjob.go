@@ -27,11 +27,14 @@ type ControlPlane interface {
 // A Runner carries out one patch instruction at a time. It saves nothing to disk, because the control plane
 // resends an instruction until it has received the result, and carrying one out twice is harmless.
 type Runner struct {
+	// Clock runs in real time, unless a simulation replaces it before it uses the runner.
+	Clock ctxtime.Clock
+
 	ctx   context.Context
 	patch Func
 	log   func(string)
 
-	changing sync.Mutex                   // held by an installation or an apply; it guards the next two fields
+	changing ctxtime.Mutex                // held by an installation or an apply; it guards the next two fields
 	faulty   []resource.Ref               // the resources that the last apply did not leave as declared
 	onApply  func(resource.Report, error) // set while an installation waits for an apply
 
@@ -43,14 +46,14 @@ type Runner struct {
 
 // NewRunner returns a runner that stops reporting when ctx ends. It never interrupts a package manager.
 func NewRunner(ctx context.Context, patch Func, log func(string)) *Runner {
-	return &Runner{ctx: ctx, patch: patch, log: log}
+	return &Runner{Clock: ctxtime.System{}, ctx: ctx, patch: patch, log: log}
 }
 
 // BeginApply must be called before d is applied. It waits until no package updates are being installed, and
 // keeps any installation from starting until the returned function is called with the apply's result.
 // Otherwise the apply would mistake a package that is being replaced for a missing one.
 func (r *Runner) BeginApply(d *resource.Declaration) (end func(resource.Report, error)) {
-	r.changing.Lock()
+	r.changing.Lock(r.Clock)
 	r.SetDeclaration(d)
 	return func(report resource.Report, err error) {
 		defer r.changing.Unlock()
@@ -74,7 +77,7 @@ const applyWait = 5 * time.Minute
 // returns that apply's result. Only a Func may call it, and only for api.PatchInstall, because it releases
 // and retakes the lock that an installation holds.
 func (r *Runner) AwaitApply(request func()) (report resource.Report, err error) {
-	ctx, cancel := context.WithTimeout(r.ctx, applyWait)
+	ctx, cancel := context.WithCancel(r.ctx)
 	defer cancel()
 	err = fmt.Errorf("the agent began no apply within %v", applyWait) // unless onApply replaces it
 	r.onApply = func(applied resource.Report, applyErr error) {
@@ -83,8 +86,8 @@ func (r *Runner) AwaitApply(request func()) (report resource.Report, err error) 
 	}
 	r.changing.Unlock()
 	request()
-	<-ctx.Done()
-	r.changing.Lock() // this waits for an apply that has begun
+	_ = r.Clock.Sleep(ctx, applyWait) // onApply ends the wait
+	r.changing.Lock(r.Clock)          // this waits for an apply that has begun
 	r.onApply = nil
 	return report, err
 }
@@ -124,7 +127,7 @@ func (r *Runner) Start(response api.LinkResponse, plane ControlPlane) {
 		r.declaration = response.Declaration
 	}
 	if r.newest == nil {
-		go r.run(response.Patch)
+		r.Clock.Go(context.Background(), func(context.Context) { r.run(response.Patch) }) // run watches r.ctx
 	}
 	r.newest = response.Patch
 }
@@ -147,7 +150,7 @@ func (r *Runner) run(i *api.PatchInstruction) {
 // running apply.
 func (r *Runner) carryOut(i api.PatchInstruction) (result api.PatchResult) {
 	if i.Stage == api.PatchInstall {
-		r.changing.Lock()
+		r.changing.Lock(r.Clock)
 		defer r.changing.Unlock()
 	}
 	r.mu.Lock()
@@ -171,7 +174,7 @@ func (r *Runner) carryOut(i api.PatchInstruction) (result api.PatchResult) {
 // instruction. If the control plane rejects the result's content, it sends that rejection as the result.
 func (r *Runner) report(i *api.PatchInstruction, result api.PatchResult) {
 	var delay time.Duration
-	for ctxtime.Sleep(r.ctx, delay) == nil {
+	for r.Clock.Sleep(r.ctx, delay) == nil {
 		delay = backoff.Next(delay, time.Second, 30*time.Second)
 		r.mu.Lock()
 		plane, replaced := r.plane, r.newest != i

@@ -119,7 +119,7 @@ func (w *simulation) checkNodeConverged(n api.Node, target *api.Blueprint, refus
 	if target != nil {
 		if i := slices.IndexFunc(target.Nodes, func(b api.BlueprintNode) bool { return b.ID == n.ID }); i >= 0 {
 			want = declaredPlacements(target, &target.Nodes[i])
-			saved, err := m.session.Load()
+			saved, err := m.node.Load()
 			w.must(err)
 			w.checkGeneration(m, saved, target.Nodes[i].Generation)
 			// The agent must no longer manage resources that its declaration has dropped.
@@ -129,6 +129,7 @@ func (w *simulation) checkNodeConverged(n api.Node, target *api.Blueprint, refus
 		}
 	}
 	w.checkCommandsDone(m)
+	m.checkConnected()
 	if n.Policy == api.PolicyNoProvision {
 		w.checkConfigured(m)
 	}

@@ -24,6 +24,9 @@ type generator struct {
 	disks    []*generatedDisk
 	ends     time.Duration // when the last temporary fault ends
 	cleanups []string      // steps that addCleanups adds at the end of the scenario
+
+	certificateTTL   time.Duration // zero unless the scenario shortens the lifetime of certificates
+	hasSecondAddress bool          // the control plane has two addresses, and no step has blocked either for good
 }
 
 // minMachines is the number of machines needed to spread all replicas over the racks.
@@ -35,6 +38,15 @@ func Generate(seed uint64) Scenario {
 	g := &generator{
 		rng: rand.New(rand.NewPCG(seed, 1)), s: Scenario{Seed: seed},
 		racks: map[string]string{}, versions: map[string]int{},
+	}
+
+	if g.rng.IntN(2) == 0 {
+		g.certificateTTL = time.Duration(6+g.rng.IntN(12)) * time.Hour
+		g.addStep("certificates %s", formatDuration(g.certificateTTL))
+	}
+	if g.rng.IntN(2) == 0 {
+		g.hasSecondAddress = true
+		g.addStep("second_address")
 	}
 
 	// Build a fleet with some modules, machines and adopted disks.
@@ -74,7 +86,7 @@ func Generate(seed uint64) Scenario {
 	maxGaps := []time.Duration{30 * time.Second, 3 * time.Minute, 5 * time.Hour, 5 * time.Hour}
 	for range 10 + g.rng.IntN(16) {
 		g.now += g.upTo(maxGaps[g.rng.IntN(len(maxGaps))])
-		switch n := g.rng.IntN(25); {
+		switch n := g.rng.IntN(29); {
 		case n < 5:
 			g.addFault()
 		case n < 10:
@@ -85,6 +97,8 @@ func Generate(seed uint64) Scenario {
 			g.addHazard()
 		case n < 24:
 			g.addRequest()
+		case n < 28:
+			g.addAccessFault()
 		default:
 			g.addRestore()
 		}

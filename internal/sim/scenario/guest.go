@@ -48,8 +48,7 @@ func (m *machine) stepGuests() {
 		m.stepping = false
 		if m.hypervisor().Step() {
 			m.w.invariants.noteActivity(m.w)
-			m.healthChanged = true
-			m.interruptPoll()
+			m.wake()
 		}
 		m.stepGuests()
 	})

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/sim"
 )
@@ -18,7 +17,7 @@ type monitoredSession struct {
 	m *machine
 }
 
-// Apply implements agent.Link. It also checks the report against the simulation's invariants, starts
+// Apply implements agent.Applier. It also checks the report against the simulation's invariants, starts
 // advancing any live migration, and restarts the health probes.
 func (s monitoredSession) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
 	r, err := s.Session.Apply(d, trigger)
@@ -29,25 +28,6 @@ func (s monitoredSession) Apply(d *resource.Declaration, trigger string) (resour
 	s.m.probing = false // an apply restarts the probe timer
 	s.m.startProbing()
 	return r, err
-}
-
-// CheckCredential implements agent.Link. It bypasses the simulated network, so it takes no time. It
-// times out only if the control plane is down or the machine is isolated.
-func (s monitoredSession) CheckCredential() error {
-	m, c := s.m, s.m.w.plane.c
-	if c == nil || m.isIsolated() {
-		return errTimeout
-	}
-	caller, err := c.Authenticate(m.w.ctx, httpapi.Credentials{Bearer: m.key}, m.node.Address)
-	if err != nil {
-		return roundTripError(err)
-	}
-	return roundTripError(c.Recovery.Admit(m.w.ctx, caller, nil))
-}
-
-func (s monitoredSession) Health() error {
-	s.m.healthChanged = false
-	return s.Session.Health()
 }
 
 // probeHealth probes one placement. Without a health check, the agent sees only whether
@@ -119,8 +99,7 @@ func (m *machine) scheduleProbe(loop int) {
 			found = append(found, m.probeHealth(t))
 		}
 		if m.session.Tracker.Record(found, m.session.Moment().Wall) {
-			m.healthChanged = true
-			m.interruptPoll()
+			m.wake()
 		}
 		m.probesLeft--
 		isStarting := func(p *process) bool { return m.w.now.Before(p.caughtUpAt) }
@@ -137,10 +116,6 @@ const taskInterval = 5 * time.Second
 // onPollParked runs when the agent's long poll has reached the control plane and starts to wait. By
 // then the control plane has received all of the agent's earlier health reports.
 func (m *machine) onPollParked() {
-	if m.healthChanged { // a placement's health changed while the poll was on its way, so the agent must report again
-		m.interruptPoll()
-		return
-	}
 	for _, p := range m.processes {
 		p.reported = p.probedUp
 	}
@@ -150,18 +125,17 @@ func (m *machine) onPollParked() {
 		parked := m.poll
 		m.w.scheduleAfter(taskInterval, func() {
 			if m.poll == parked {
-				m.interruptPoll()
+				m.wake()
 			}
 		})
 	}
 }
 
-// interruptPoll ends the agent's long poll so that it reports a health change.
-func (m *machine) interruptPoll() {
-	if p := m.poll; p != nil {
-		m.w.must(p.poll.MarkBroken(m.w.ctx))
-		m.w.plane.dropPoll(p)
-		m.deliverReply(p.waitID, reply{body: []byte(`{"next_seconds":1}`)})
+// wake ends the agent's long poll or pause, so that it reports a change.
+func (m *machine) wake() {
+	if m.on {
+		m.waker.Wake()
+		m.kernel.run()
 	}
 }
 

@@ -114,7 +114,7 @@ func (w *simulation) checkDelivery(m *machine, d *resource.Declaration) {
 func (m *machine) checkHostConfiguration(c *resource.Container) {
 	w, v := m.w, m.w.versions[c.Image]
 	wasRemoved := w.invariants.safety.removed[v.module.Name]
-	saved, err := m.session.Load()
+	saved, err := m.node.Load()
 	w.must(err)
 	reverted := slices.ContainsFunc(saved.Reverts, func(r agent.RevertedPart) bool { return r.Part == c.Environment["PLACEMENT"] })
 	isMeantToStay := !wasRemoved && !m.hasLeftFleet && !m.leaving
@@ -179,7 +179,7 @@ func (w *simulation) checkRevokedKeys() {
 		w.fail("a revoked API key is valid again")
 	}
 	for _, m := range w.machines {
-		if m.hasLeftFleet && m.key != "" && isValid(m.key) {
+		if m.hasLeftFleet && m.hasValidKey() {
 			w.fail("the key of %s is valid again", m.name)
 		}
 	}

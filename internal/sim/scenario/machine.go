@@ -3,29 +3,28 @@ package scenario
 import (
 	"errors"
 	"fmt"
-	"iter"
+	"net/http"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/httpapi"
+	"muster.internal/client"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/nodeclient"
+	"muster.internal/internal/host/patchjob"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sim/hypervisor"
 )
 
-// A machine is a simulated machine whose agent runs as a coroutine. When resumed, the
-// agent runs until it sleeps or makes a call.
+// A machine is a simulated machine, on which the real agent runs; see kernel.
 type machine struct {
 	w    *simulation
 	name string
 	node *sim.Node
 
 	nodeID       string
-	key          string // agent key
-	identity     credential.Identity
 	hasLeftFleet bool          // expunged or retired, so its replicas do not serve
 	fleetOwned   bool          // an operator has marked the machine as owned by the fleet, which confirming its BMC requires
 	wasHeld      bool          // after a database restore or the step "lie": the agent's generation may be above the target's
@@ -36,23 +35,27 @@ type machine struct {
 	partitioned  bool          // the step "partition" has cut the machine off from the network
 	skew         time.Duration // how far the machine's clock is ahead
 	slow         time.Duration // maximum extra delay per message
-	nextKey      string        // the new key during a rekey
 	claims       []string      // IDs of the claims by which external schedulers keep the node from being decommissioned
 
-	on          bool
-	boots       int
-	poweredOnAt time.Time // time of power-on
-	session     *sim.Session
-	next        func() (request, bool) // runs the agent's coroutine until its next request
-	stop        func()                 // ends the agent's coroutine
-	wait        func(request) reply    // called by the coroutine; yields until there is a reply
-	waitID      int                    // numbers the agent's waits, so that a late reply to an earlier request can be dropped
-	reply       reply                  // the reply with which the agent is being resumed
-	lostPower   bool                   // power was lost while the agent was changing a resource
-	exitErr     error                  // the error with which the agent exited
-	counted     bool                   // the machine's placements are counted in the invariants
-	poll        *parkedPoll
-	polledAt    time.Time // when the control plane last held a poll from the agent
+	on       bool
+	boots    int
+	kernel   *kernel // of the latest boot, like the next four fields
+	session  *sim.Session
+	waker    *nodeclient.Waker
+	patches  *patchjob.Runner
+	trigger  string // why the agent must apply its declaration now, or ""
+	counted  bool   // the machine's placements are counted in the invariants
+	poll     *exchange
+	polledAt time.Time // when the control plane last held a poll from the agent
+
+	// The agent keeps these two on its disk, beside what m.node stores.
+	checkpoint *credential.Checkpoint
+	addresses  []string
+
+	cutAtSave      int       // counts down to the power cut of the step "power_cut_saving"
+	lostCredential int       // counts down to the lost reply of the step "lose_credential"
+	replacedKeys   []string  // the agent keys that rotations have replaced
+	renewalAt      time.Time // when the agent's poll ends because of the age of its certificate
 
 	processes      map[string]*process  // by placement ID
 	unhealthyUntil map[string]time.Time // by module: when the injected health failure ends
@@ -61,7 +64,6 @@ type machine struct {
 	probesLeft     int
 	stepping       bool // a step of the machine's hypervisor is scheduled
 	pullFailed     bool // the latest apply could not pull an image, so a placement has failed without having a process
-	healthChanged  bool // a placement's health has changed since the agent last reported health
 
 	shared        sharedHistory
 	accessVersion int                 // the newest version of the module "access" whose SSH key the machine has had
@@ -73,19 +75,6 @@ type machine struct {
 	forcedReboot  bool                // an operator has forced the next reboot
 	installing    bool                // the agent is installing updates
 	mayLeaveFile  bool                // ownFile may stay behind: the agent was told to stop removing it, or has lost its ledger
-}
-
-// A request is a sleep or a call for which an agent is waiting.
-type request struct {
-	sleep       time.Duration
-	call        string // name of the call; empty for a sleep
-	body        []byte
-	credentials httpapi.Credentials
-}
-
-type reply struct {
-	body []byte
-	err  error
 }
 
 // addMachine adds a powered-off machine to the simulation.
@@ -116,6 +105,8 @@ func (w *simulation) addMachine(name string) *machine {
 func (m *machine) wipe() {
 	m.node.SavedState = nil
 	m.node.Shared = nil
+	m.node.Credentials = nodeclient.Credentials{}
+	m.checkpoint, m.addresses = new(credential.Checkpoint), nil
 	m.node.Resources = sim.NewFakeResources()
 	m.processes = map[string]*process{}
 	m.cutOff = false
@@ -154,34 +145,61 @@ func (m *machine) powerOn() {
 	m.boots++
 	m.rebooting = false
 	m.on = true
-	m.poweredOnAt = m.w.now
-	m.lostPower, m.exitErr = false, nil
 	m.w.invariants.onPower(m)
 	m.w.checkExclusive()
 	m.setOverlayKey()
 	m.node.Probe, m.node.Hypervisor = m.probeHealth, m.hypervisor()
-	m.session = m.node.PowerOn(transport{m})
+	m.kernel = &kernel{m: m, bootedAt: m.w.now}
+	m.session = m.node.PowerOn(m.kernel, m)
+	m.kernel.start(m.runAgent)
+	m.kernel.run()
+}
 
-	// The agent runs as a coroutine that yields each of its requests. A power cut unwinds it with a
-	// panic.
-	m.next, m.stop = iter.Pull(func(yield func(request) bool) {
-		defer func() {
-			if p := recover(); p != nil {
-				if _, isPowerCut := p.(sim.PowerCut); !isPowerCut {
-					panic(p)
-				}
-				m.lostPower = true
-			}
-		}()
-		m.wait = func(req request) reply {
-			if !yield(req) {
-				panic(sim.PowerCut{})
-			}
-			return m.reply
+// runAgent runs the agent until it exits.
+func (m *machine) runAgent() {
+	w := m.w
+	save := func(list []string) { m.addresses = list }
+	addresses, err := client.NewAddresses(m.node.Credentials.Current.Addresses(), m.addresses, save)
+	if err != nil {
+		w.must(err)
+		return
+	}
+	addresses.Clock = m.kernel
+	addresses.Transport = func(t client.Trust) http.RoundTripper { return &transport{m: m, trust: t} }
+	addresses.OnFailover = func(f client.Failover) { m.log(f.String()) }
+
+	m.waker, m.trigger = new(nodeclient.Waker), ""
+	m.patches = patchjob.NewRunner(w.ctx, m.patch, m.log)
+	m.patches.Clock = m.kernel
+	config := m.session.Config(addresses, m.log)
+	config.Machine, config.Store = monitoredSession{m.session, m}, monitoredStore{&m.node.Store, m}
+	config.Waker, config.Checkpoint = m.waker, m.checkpoint
+	config.Subsystems = append(config.Subsystems, nodeclient.Patches(m.patches))
+	m.kernel.exitErr = nodeclient.Run(w.ctx, config)
+}
+
+func (m *machine) log(text string) { m.w.logf("%s logs: %s", m.name, m.w.replaceIDs(text)) }
+
+// Reboot implements sim.Power.
+func (m *machine) Reboot() error {
+	m.w.scheduleAfter(time.Second, func() {
+		if !m.forcedReboot && m.on {
+			m.w.invariants.checkReboot(m)
 		}
-		m.exitErr = agent.Run(monitoredSession{m.session, m})
+		m.forcedReboot = false
+		m.powerOff()
+		m.w.scheduleAfter(time.Minute, m.powerOn)
 	})
-	m.resumeAgent(reply{})
+	return nil
+}
+
+// PowerOff implements sim.Power.
+func (m *machine) PowerOff() error {
+	if !m.fleetOwned {
+		m.w.fail("%s powered itself off, but it is a shared machine", m.name)
+	}
+	m.w.scheduleAfter(time.Second, m.powerOff)
+	return nil
 }
 
 // powerOff stops the agent and cuts the power.
@@ -189,18 +207,12 @@ func (m *machine) powerOff() {
 	if !m.on {
 		return
 	}
-	m.stop()
-	m.losePower()
-}
-
-// losePower applies the effects of a power cut.
-func (m *machine) losePower() {
+	m.kernel.halt()
 	m.injectFault(func() { m.on = false })
 	clear(m.processes)
 	m.hypervisor().PowerOff()
 	m.probing = false
 	m.probeLoop++ // ends the current probe loop
-	m.waitID++    // drops the reply that the agent was waiting for
 	m.abandonPoll()
 	m.node.Resources.Faults = sim.ResourceFaults{}
 	// Each change that was not synced to disk is lost with a probability of one half.
@@ -215,52 +227,31 @@ func (m *machine) losePower() {
 	}
 }
 
-// resumeAgent runs the agent until it next waits or exits.
-func (m *machine) resumeAgent(r reply) {
-	m.waitID++
-	m.reply = r
-	req, isWaiting := m.next()
-	switch {
-	case isWaiting:
-		m.dispatchRequest(req)
-	case m.lostPower:
-		m.w.logf("%s loses power during a change", m.name)
-		m.losePower()
-		m.w.scheduleAfter(m.w.randomDuration(time.Minute, 10*time.Minute), m.powerOn)
-	default: // the agent has exited
-		m.losePower()
-		m.hasLeftFleet = true
-		m.w.invariants.onPower(m)
-		m.w.logf("the agent on %s exits: %v", m.name, m.exitErr)
-		if !errors.Is(m.exitErr, agent.ErrRetired) {
-			m.w.fail("the agent on %s exited unexpectedly: %v", m.name, m.exitErr)
-		}
+// onPowerCut is called after an injected fault has cut the power while the agent was changing something.
+func (m *machine) onPowerCut() {
+	m.w.logf("%s loses power during a change", m.name)
+	m.powerOff()
+	m.w.scheduleAfter(m.w.randomDuration(time.Minute, 10*time.Minute), m.powerOn)
+}
+
+// onExit is called after the agent has exited with err.
+func (m *machine) onExit(err error) {
+	m.powerOff()
+	m.hasLeftFleet = true
+	m.w.invariants.onPower(m)
+	m.w.logf("the agent on %s exits: %v", m.name, err)
+	if !errors.Is(err, agent.ErrRetired) {
+		m.w.fail("the agent on %s exited unexpectedly: %v", m.name, err)
 	}
 }
 
-// dispatchRequest sends the agent's call or schedules the end of its sleep.
-func (m *machine) dispatchRequest(req request) {
-	if req.call != "" {
-		m.w.sendCall(m, req)
-		return
-	}
-	waitID := m.waitID
-	m.w.scheduleAfter(req.sleep, func() { m.deliverReply(waitID, reply{}) })
-}
-
-// deliverReply resumes the agent if it is still waiting for this reply.
-func (m *machine) deliverReply(waitID int, r reply) {
-	if m.on && m.waitID == waitID {
-		m.resumeAgent(r)
-	}
-}
-
-// abandonPoll leaves the machine's poll to time out, which is how the control plane
-// notices a silent machine.
+// abandonPoll silences the connection of the machine's poll, if it has one. Each side notices that only
+// when its time limit passes.
 func (m *machine) abandonPoll() {
-	if p := m.poll; p != nil {
+	if q := m.poll; q != nil {
 		m.poll = nil
-		m.w.scheduleAfter(m.w.randomDuration(time.Second, 55*time.Second), func() { m.w.plane.dropAbandonedPoll(p) })
+		m.w.plane.abandonPoll(q)
+		q.call.resumeTimers()
 	}
 }
 

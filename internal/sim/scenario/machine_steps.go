@@ -6,8 +6,6 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/httpapi"
-	"muster.internal/internal/credential"
 )
 
 // addClaim has an external scheduler declare for the duration d that it uses the machine. Such a
@@ -77,7 +75,7 @@ func (m *machine) loseAgentState() {
 // if the other machine takes over this machine's node.
 func (m *machine) enrollDuplicateNIC() {
 	otherUUID := strings.Replace(m.node.Facts.UUID, "5ca1ab1e", "c10ec10e", 1)
-	r, err := m.enroll(otherUUID, m.node.Facts.Serial+"C", m.node.Facts.MACs)
+	_, r, err := m.enroll(otherUUID, m.node.Facts.Serial+"C", m.node.Facts.MACs)
 	if err != nil {
 		m.w.logRejection(err)
 		return
@@ -85,60 +83,6 @@ func (m *machine) enrollDuplicateNIC() {
 	if r.NodeID == m.nodeID {
 		m.w.fail("a machine with the MAC address of %s was enrolled as its node", m.name)
 	}
-}
-
-// rekey rotates the agent key as the real agent does: it saves the new key before using
-// it, and drops the old key once the new one has obtained a certificate.
-func (l transport) rekey() error {
-	m := l.machine
-	var k api.LinkKey
-	err := m.call(callKey, nil, &k, httpapi.Credentials{Certificate: l.identity.Certificate})
-	if api.IsCode(err, api.CodeConflict) {
-		return nil // the rekey is no longer requested
-	}
-	if err != nil {
-		return err
-	}
-	m.nextKey = k.APIKey
-	return l.activateNextKey()
-}
-
-// activateNextKey uses the new agent key to certify a new key pair, and then drops the old agent key.
-// If the control plane rejects the new key, the machine discards that key and keeps the old one.
-func (l transport) activateNextKey() error {
-	m := l.machine
-	id, err := credential.NewIdentity()
-	if err != nil {
-		return err
-	}
-	switch err := l.requestCertificate(id, m.nextKey); {
-	case api.IsCode(err, api.CodeUnauthenticated):
-		m.nextKey = ""
-		return nil
-	case err != nil:
-		return err
-	}
-	m.key, m.nextKey = m.nextKey, ""
-	return nil
-}
-
-// requestCertificate obtains a certificate for the key pair in id, authenticating with
-// the given agent key.
-func (l transport) requestCertificate(id credential.Identity, key string) error {
-	m := l.machine
-	csr, err := id.Request()
-	if err != nil {
-		return err
-	}
-	var c api.Certificate
-	if err := m.call(callCertificate, api.CertificateRequest{CSR: csr}, &c, httpapi.Credentials{Bearer: key}); err != nil {
-		return err
-	}
-	if id, err = id.WithPEM(c.Certificate); err != nil {
-		return err
-	}
-	m.identity = id
-	return nil
 }
 
 // checkCommandsDone fails if the node has pending commands.

@@ -1,12 +1,10 @@
 package scenario
 
 import (
-	"encoding/json"
 	"errors"
+	"net"
+	"net/http"
 	"time"
-
-	"muster.internal/api"
-	"muster.internal/internal/sim"
 )
 
 // A network describes the faults between machines and the control plane. The zero value
@@ -16,18 +14,20 @@ type network struct {
 	delay           time.Duration // maximum delay
 }
 
-// Network delays and timeouts.
 const (
 	baseLatency = 20 * time.Millisecond
-	callTimeout = 30 * time.Second // the agent's timeout for an ordinary call
-	pollTimeout = 75 * time.Second // the agent's timeout for a long poll
+	dialTimeout = 10 * time.Second // as in the real transport
 )
 
 var (
-	errTimeout = errors.New("no response from the control plane")
-	errRefused = errors.New("cannot reach the control plane: connection refused")
-	errReset   = errors.New("the control plane closed the connection")
+	errNoRoute = &net.OpError{Op: "dial", Net: "tcp", Err: errors.New("i/o timeout")}
+	errRefused = &net.OpError{Op: "dial", Net: "tcp", Err: errors.New("connection refused")}
+	errReset   = errors.New("connection reset by peer")
 )
+
+// hosts are the host names of the control plane. It advertises the second only after the step
+// "second_address".
+var hosts = []string{"control-1.test", "control-2.test"}
 
 // randomLatency returns a random delay for one message. Independent delays reorder messages.
 func (w *simulation) randomLatency() time.Duration {
@@ -43,61 +43,49 @@ func (w *simulation) machineLatency(m *machine) time.Duration {
 	return w.randomLatency() + w.randomDuration(0, m.slow)
 }
 
-// sendCall delivers a call to the control plane once, twice or not at all.
-func (w *simulation) sendCall(m *machine, req request) {
-	waitID := m.waitID
+// sendCall delivers a request to the control plane once, twice or not at all.
+func (w *simulation) sendCall(c *call) {
 	copies := 1
 	if w.withProbability(w.network.duplicate) {
 		copies = 2
 	}
 	for range copies {
-		if m.isIsolated() || w.withProbability(w.network.loss) {
-			w.scheduleTimeout(m, waitID, req)
-			continue
+		if !w.withProbability(w.network.loss) {
+			w.scheduleAfter(w.machineLatency(c.m), func() { w.plane.receiveCall(c) })
 		}
-		w.scheduleAfter(w.machineLatency(m), func() { w.plane.receiveCall(m, waitID, req) })
 	}
 }
 
-// scheduleTimeout fails the call after the agent's timeout, unless a reply arrives
-// first.
-func (w *simulation) scheduleTimeout(m *machine, waitID int, req request) {
-	limit := callTimeout
-	if req.call == sim.CallNext {
-		limit = pollTimeout
-	}
-	w.scheduleAfter(limit, func() { m.deliverReply(waitID, reply{err: errTimeout}) })
-}
-
-// sendReply delivers a serialized response to an agent.
-func (w *simulation) sendReply(m *machine, waitID int, req request, out any, err error) {
-	if m.isIsolated() || w.withProbability(w.network.loss) {
-		w.scheduleTimeout(m, waitID, req)
+// sendReply delivers a response or the failure of its connection to an agent, unless the network loses it.
+func (w *simulation) sendReply(c *call, response *http.Response, err error) {
+	c.resumeTimers()
+	if !c.hasRoute() || w.withProbability(w.network.loss) {
 		return
 	}
-	var r reply
-	if err != nil {
-		r.err = roundTripError(err)
-	} else {
-		r.body, err = json.Marshal(out)
-		w.must(err)
+	if response != nil && c.m.losesCredential(c.request, response) {
+		return
 	}
-	w.scheduleAfter(w.machineLatency(m), func() { m.deliverReply(waitID, r) })
+	w.scheduleAfter(w.machineLatency(c.m), func() { c.complete(response, err) })
 }
 
-// roundTripError returns err as a client would decode it.
-func roundTripError(err error) error {
-	problem, ok := errors.AsType[*api.Problem](err)
-	if !ok {
-		return err
+// addAddress makes the control plane advertise its second address. Like a new replica, that ends the polls.
+func (p *controlPlane) addAddress() {
+	p.addresses = []string{"https://" + hosts[0], "https://" + hosts[1]}
+	for _, q := range p.parkedPolls() {
+		p.timeOutPoll(q)
 	}
-	text, err := json.Marshal(problem)
-	if err != nil {
-		return err
+}
+
+// blockHost drops all messages to and from one address of the control plane for d.
+func (w *simulation) blockHost(host string, d time.Duration) {
+	w.blocked[host]++
+	for _, m := range w.machines {
+		if m.poll != nil && !m.poll.call.hasRoute() {
+			m.abandonPoll()
+		}
 	}
-	decoded := new(api.Problem)
-	if err := json.Unmarshal(text, decoded); err != nil {
-		return err
-	}
-	return decoded
+	w.scheduleAfter(d, func() {
+		w.blocked[host]--
+		w.invariants.noteActivity(w)
+	})
 }

@@ -5,11 +5,10 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/agent"
 	"muster.internal/internal/sim"
 )
-
-// callPatch names the call with which an agent reports the result of a patch instruction.
-const callPatch = "patch"
 
 const day = 24 * time.Hour
 
@@ -32,42 +31,48 @@ func (w *simulation) patchNodes(names []string, p api.Patch) error {
 }
 
 // installTime is how long installing updates takes. It is long enough for other operations to overlap
-// with an installation. The agent does not poll while it installs, so installTime must also be short
-// enough that the node does not count as disconnected.
+// with an installation.
 const installTime = 30 * time.Second
 
-// Next implements agent.Link. It adds the machine's time to the poll, and carries out the patch
-// instruction in the response, if there is one.
-func (s monitoredSession) Next(poll api.LinkPoll) (api.LinkResponse, error) {
-	poll.Time = s.Moment().Wall
-	response, err := s.Session.Next(poll)
-	if err != nil {
-		return response, err
-	}
-	if response.Patch == nil {
-		return response, nil
-	}
-	m := s.m
+// patch implements patchjob.Func. Like the real one, it has the agent apply its declaration after an
+// installation, and report the machine's packages afterward.
+func (m *machine) patch(i api.PatchInstruction, d *resource.Declaration) api.PatchResult {
 	if m.node.Packages == nil {
 		m.offerUpdates()
 	}
-	if response.Patch.Stage == api.PatchInstall {
+	if i.Stage == api.PatchInstall {
 		m.install()
 	}
 	m.w.invariants.noteActivity(m.w)
-	result := m.node.Packages.Patch(*response.Patch, nil, "")
-	result.ID = response.Patch.ID
-	return response, transport{m}.Call(callPatch, result, nil)
+	result := m.node.Packages.Patch(i, d, "")
+	if i.Stage != api.PatchInstall || d == nil {
+		m.wake()
+		return result
+	}
+	_, err := m.patches.AwaitApply(func() {
+		m.trigger = agent.TriggerPatch
+		m.wake()
+	})
+	if err != nil {
+		return api.PatchResult{Error: err.Error()}
+	}
+	return result
 }
 
-// install checks that the machine is drained, and blocks its agent for as long as installing updates
-// takes.
+// install checks that the machine is drained, and waits for as long as installing updates takes.
 func (m *machine) install() {
 	m.w.logf("%s installs updates", m.name)
 	m.checkDrained("installs updates")
 	m.installing = true
-	defer func() { m.installing = false }() // deferred, because a simulated power cut makes m.wait panic
-	m.wait(request{sleep: installTime})
+	defer func() { m.installing = false }() // deferred, because a simulated power cut makes Sleep panic
+	m.w.must(m.kernel.Sleep(m.w.ctx, installTime))
+}
+
+func (s monitoredSession) IsPackageManagerRunning() bool { return s.m.installing }
+
+func (s monitoredSession) TakeTrigger() (trigger string) {
+	trigger, s.m.trigger = s.m.trigger, ""
+	return trigger
 }
 
 // checkDrained fails if the machine runs a module that a drain must stop. The given text describes what is

@@ -4,12 +4,10 @@ package scenario
 
 import (
 	"cmp"
-	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -18,15 +16,17 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/bench/plane"
-	"muster.internal/client"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
-	"muster.internal/internal/proto/enrolltoken"
+	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/testbed"
 )
 
 // simulatedSteps are among the steps that only the simulation has.
-var simulatedSteps = []string{"backup", "lie", "pin", "power_cut", "patch", "patch_no_reboot", "window", "declare", "jam", "give_up", "power", "clock"}
+var simulatedSteps = []string{
+	"backup", "lie", "pin", "power_cut", "patch", "patch_no_reboot", "window", "declare", "jam", "give_up", "power", "clock",
+	"second_address", "certificates", "ca", "power_cut_saving", "lose_credential", "shift_clock",
+}
 
 // TestReal plays the saved scenarios against a real musterd over TLS, and compares the
 // final state with the simulation's. Only the order of steps is preserved: each step
@@ -208,7 +208,7 @@ func (r *liveFleet) playMachineStep(e *liveMachine, verb string, rest []string) 
 	case "duplicate_nic":
 		facts := m.node.Facts
 		facts.UUID, facts.Serial = "c10ec10e"+facts.UUID[8:], facts.Serial+"C"
-		if _, err := r.enroll(facts); !api.IsCode(err, api.CodeConflict) {
+		if _, _, err := r.enroll(facts); !api.IsCode(err, api.CodeConflict) {
 			r.Fatalf("enrolling a machine with the MAC address of %s: got %v, want a conflict", m.name, err)
 		}
 	case "readd":
@@ -258,25 +258,22 @@ func (r *liveFleet) tamper(e *liveMachine, verb string, rest []string) {
 	}
 }
 
-func (r *liveFleet) enroll(facts inventory.Facts) (api.EnrollReply, error) {
+func (r *liveFleet) enroll(facts inventory.Facts) (setup.Credential, api.EnrollReply, error) {
 	issued, err := r.m.Admin.IssueEnrollmentToken(r.Context(), api.IssueEnrollmentTokenRequest{})
 	r.must(err)
-	token, err := enrolltoken.Decode(issued.Token)
+	e, err := newEnrollment(issued.Token, r.m.CA, r.m.Admin.WithToken(""), facts)
 	r.must(err)
-	return r.m.Admin.WithToken("").Enroll(r.Context(), api.EnrollRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(token.Secret),
-		Nonce: fmt.Sprintf("%032x", rand.Uint64()), ServerUUID: facts.UUID, Hostname: facts.Hostname, Sysinfo: facts.Sysinfo()})
+	return e.Redeem(r.Context())
 }
 
 func (r *liveFleet) adopt(m *machine, labels map[string]string) {
 	m.node.Resources.Changed, m.node.OnSave = nil, nil // disable the simulation's invariant checks
-	reply, err := r.enroll(m.node.Facts)
+	issued, reply, err := r.enroll(m.node.Facts)
 	r.must(err)
-	m.nodeID, m.key = reply.NodeID, reply.APIKey
+	m.nodeID, m.node.Credentials.Current = reply.NodeID, issued
 	_, err = r.m.Admin.ChangeMachines(r.Context(), api.MachineChange{IDs: []string{m.nodeID}, Labels: api.LabelChange{Set: labels}})
 	r.must(err)
 	e := &liveMachine{r: r, m: m}
-	e.byKey, err = r.m.Client(reply.APIKey, client.Trust{CA: r.m.CA})
-	r.must(err)
 	r.machines[m.name] = e
 	e.powerOn()
 }

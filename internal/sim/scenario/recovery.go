@@ -11,7 +11,6 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/db/dbtest"
-	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/recovery"
 )
@@ -225,10 +224,9 @@ func (w *simulation) repeatLostChanges() {
 	w.must(err)
 	for _, n := range nodes {
 		m := w.nodes[n.ID]
-		_, rejected := w.plane.c.Authenticate(w.ctx, httpapi.Credentials{Bearer: m.key}, m.node.Address)
 		needsResume := n.Policy == api.PolicyQuiesce || n.Policy == api.PolicyNoProvision
 		switch {
-		case n.State != api.NodeDecommissioned && (m.hasLeftFleet || rejected != nil):
+		case n.State != api.NodeDecommissioned && (m.hasLeftFleet || !m.hasValidKey()):
 			w.logRejection(m.setPolicy("expunge"))
 		case m.resumed && m.nodeID == n.ID && needsResume:
 			w.logRejection(m.setPolicy("resume"))
@@ -250,9 +248,12 @@ func (m *machine) accept() error {
 // reports everything else correctly.
 func (m *machine) lie() {
 	w := m.w
-	caller, err := w.plane.c.Authenticate(w.ctx, httpapi.Credentials{Certificate: m.identity.Certificate}, m.node.Address)
+	caller, err := w.plane.c.Authenticate(w.ctx, m.certificate(), m.node.Address)
 	if err != nil {
 		return
+	}
+	if caller.Expired {
+		return // the API accepts no reports with an expired certificate
 	}
 	if m.isIsolated() || !m.on {
 		return
@@ -268,7 +269,7 @@ func (m *machine) lie() {
 		digests[string(ref)] = "false"
 		owned = append(owned, resource.Owned{Ref: ref, Origin: resource.OriginCreated})
 	}
-	saved, _ := m.session.Load()
+	saved, _ := m.node.Load()
 	falsePoll := api.LinkPoll{
 		CurrentGeneration: saved.Newest + 100, Version: api.Build, Capability: api.Capability, BootID: m.session.Moment().Boot,
 	}

@@ -2,6 +2,7 @@ package scenario
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -89,6 +90,12 @@ func (s Scenario) String() string {
 //	net [loss=P] [duplicate=P] [delay=D]   set network faults; no arguments clears them
 //	partition MACHINE D                    drop all its messages
 //	slow MACHINE DELAY D                   delay each of its messages by up to DELAY
+//	second_address                         the control plane advertises a second address from now on
+//	unreachable 1|2 D                      drop all messages to and from that address of the control plane
+//	certificates D                         set the lifetime of the node certificates that are issued from now on
+//	ca rotate|retire|force_retire          add a version of the CA, or stop trusting the old one
+//	power_cut_saving MACHINE N             cut the power at the Nth point from now that is just before or after it saves a credential
+//	lose_credential MACHINE N              lose the Nth reply from now that carries a new key or certificate
 //	off MACHINE|all D                      cut the power
 //	power_cut MACHINE N                    cut the power during the Nth effect from now
 //	fail_silently MACHINE N                the next N effects report success but do nothing
@@ -154,6 +161,9 @@ var stepSyntax = map[string]struct {
 	"net": {1, ""}, "partition": {3, "time"}, "slow": {4, "time"}, "off": {3, "time"}, "power_cut": {3, "number"},
 	"fail_silently": {3, "number"}, "shift_clock": {3, "time"}, "unhealthy": {4, "time"},
 	"lose_state": {2, ""}, "jam": {3, ""}, "lie": {2, ""},
+	"second_address": {1, ""}, "unreachable": {3, "time"},
+	// Credentials.
+	"certificates": {2, "time"}, "ca": {2, ""}, "power_cut_saving": {3, "number"}, "lose_credential": {3, "number"},
 	// The control plane.
 	"kill": {2, "time"}, "kill_on_commit": {2, "time"}, "clock": {2, "number"}, "confirm_clock": {1, ""},
 	"key": {2, ""}, "backup": {1, ""}, "restore": {1, ""}, "accept": {2, ""},
@@ -167,6 +177,8 @@ func (s Step) checkSyntax() error {
 		return fmt.Errorf("unknown step %q", s.Words[0])
 	case len(s.Words) < syntax.least:
 		return fmt.Errorf("step %s needs at least %d words", s.Words[0], syntax.least)
+	case s.Words[0] == "unreachable" && !slices.Contains([]string{"1", "2"}, s.Words[1]):
+		return errors.New("the address must be 1 or 2")
 	case syntax.last == "number":
 		_, err := strconv.Atoi(last)
 		return err

@@ -1,5 +1,5 @@
 // Package scenario simulates a whole fleet in one goroutine. Simulated machines run the
-// real agent logic against the real control plane with an in-memory database, over a
+// real agent and its client against the real API of a control plane with an in-memory database, over a
 // network that loses, duplicates, delays and reorders messages. One event queue drives
 // everything and one seed supplies all randomness, so a scenario always has the same
 // result.
@@ -43,6 +43,7 @@ type simulation struct {
 	eventSeq    int
 	dir         string
 	network     network
+	blocked     map[string]int // by host name of the control plane: how many steps are keeping it unreachable
 	plane       controlPlane
 	machines    []*machine          // in order of creation
 	names       map[string]*machine // by machine name
@@ -101,6 +102,7 @@ func Run(ctx context.Context, s Scenario) (r Result, err error) {
 		names:       map[string]*machine{},
 		nodes:       map[string]*machine{},
 		drives:      map[string]*drive{},
+		blocked:     map[string]int{},
 		versions:    map[string]*version{},
 		invariants:  newInvariants(),
 		explain:     s.Explain,

@@ -1,7 +1,7 @@
 package scenario
 
 import (
-	"encoding/base64"
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -11,16 +11,19 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/client"
+	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/host/nodeclient"
 	"muster.internal/internal/proto/enrolltoken"
-	"muster.internal/internal/sim"
+	"muster.internal/internal/proto/setup"
 )
 
 // operatorSteps are the steps that need the control plane.
 var operatorSteps = []string{
 	"adopt", "label", "deploy", "undeploy", "node", "readd", "duplicate_uuid", "duplicate_nic", "command", "claim",
 	"disk", "secret", "budget", "rollout", "reboot", "pin", "key", "backup", "restore", "accept", "lie",
-	"patch", "patch_no_reboot", "window", "declare", "give_up", "power", "confirm_clock",
+	"patch", "patch_no_reboot", "window", "declare", "give_up", "power", "confirm_clock", "ca",
 }
 
 // playStep executes a step. An operator's step waits for the control plane and for the
@@ -88,6 +91,14 @@ func (w *simulation) executeStep(s Step) {
 		n, err := parseNetwork(args)
 		w.must(err)
 		w.network = n
+	case "second_address":
+		w.plane.addAddress()
+	case "unreachable":
+		w.blockHost(hosts[parseInt(args[0])-1], parseDuration(args[1]))
+	case "certificates":
+		w.plane.setCertificateTTL(parseDuration(args[0]))
+	case "ca":
+		w.logRejection(w.plane.changeCA(args[0]))
 	case "clock":
 		w.plane.setClock(parseInt(args[0]))
 	case "confirm_clock":
@@ -172,6 +183,11 @@ func (m *machine) playStep(verb string, args []string) {
 		m.node.Resources.Faults.SilentFailures = parseInt(args[0])
 	case "shift_clock":
 		m.skew += parseDuration(args[0])
+		m.expirePoll() // the certificate may now seem due for renewal
+	case "power_cut_saving":
+		m.cutAtSave = parseInt(args[0])
+	case "lose_credential":
+		m.lostCredential = parseInt(args[0])
 	case "unhealthy":
 		w.logRejection(m.makeUnhealthy(args[0], parseDuration(args[1])))
 	case "pull", "plug", "blank", "disk":
@@ -187,11 +203,11 @@ func (m *machine) adopt(labels map[string]string) error {
 	if m.nodeID != "" {
 		return fmt.Errorf("%s is already a node", m.name)
 	}
-	reply, err := m.enroll(m.node.Facts.UUID, m.node.Facts.Serial, m.node.Facts.MACs)
+	issued, reply, err := m.enroll(m.node.Facts.UUID, m.node.Facts.Serial, m.node.Facts.MACs)
 	if err != nil {
 		return err
 	}
-	m.nodeID, m.key = reply.NodeID, reply.APIKey
+	m.nodeID, m.node.Credentials.Current = reply.NodeID, issued
 	m.hasLeftFleet = false
 	w.nodes[m.nodeID] = m
 	if len(labels) > 0 {
@@ -204,23 +220,35 @@ func (m *machine) adopt(labels map[string]string) error {
 	return nil
 }
 
-// enroll redeems a new token with this machine's facts and the given identifiers.
-func (m *machine) enroll(uuid, serial string, macs []string) (r api.EnrollReply, err error) {
+// enroll redeems a new token with this machine's facts and the given identifiers. That takes no time, so
+// that the next step can rely on the node. While the network loses messages, it may lose the first reply.
+func (m *machine) enroll(uuid, serial string, macs []string) (c setup.Credential, r api.EnrollReply, err error) {
 	w := m.w
 	issued, err := w.plane.as(operator).IssueEnrollmentToken(w.ctx, api.IssueEnrollmentTokenRequest{})
 	if err != nil {
-		return r, err
-	}
-	t, err := enrolltoken.Decode(issued.Token)
-	if err != nil {
-		return r, err
+		return c, r, err
 	}
 	facts := m.node.Facts
 	facts.UUID, facts.Serial = uuid, serial
 	facts.MACs, facts.AdminMAC = macs, macs[0]
-	return w.plane.as(api.Caller{Source: m.node.Address}).Enroll(w.ctx, api.EnrollRequest{
-		TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: fmt.Sprintf("%032x", w.rng.Uint64()),
-		ServerUUID: facts.UUID, Hostname: facts.Hostname, Sysinfo: facts.Sysinfo()})
+	remote := client.NewWithTransport(w.plane.addresses[0], "", &instantTransport{m, w.withProbability(w.network.loss)})
+	e, err := newEnrollment(issued.Token, w.plane.c.CA(), remote, facts)
+	if err != nil {
+		return c, r, err
+	}
+	e.Token.OtherURLs = w.plane.addresses[1:]
+	return e.Redeem(w.ctx)
+}
+
+// newEnrollment returns the enrollment of a machine with the given facts. It retries without a delay.
+func newEnrollment(token string, ca []byte, remote *client.Client, facts inventory.Facts) (nodeclient.Enrollment, error) {
+	t, err := enrolltoken.Decode(token)
+	return nodeclient.Enrollment{
+		Token: t, CA: ca, API: remote,
+		Machine: api.EnrollRequest{ServerUUID: facts.UUID, Hostname: facts.Hostname, Sysinfo: facts.Sysinfo()},
+		Sleep:   func(context.Context, time.Duration) error { return nil },
+		Log:     func(string) {},
+	}, err
 }
 
 // setPolicy has the operator change the policy of the machine's node. The argument event is the last
@@ -289,8 +317,6 @@ func (m *machine) readd(labels map[string]string) error {
 	m.powerOff()
 	m.wipe()
 	m.nodeID = ""
-	m.identity.Certificate = nil
-	m.nextKey = ""
 	m.partitioned = false
 	m.claims = nil
 	return m.adopt(labels)
@@ -300,7 +326,7 @@ func (m *machine) readd(labels map[string]string) error {
 // second machine takes over m's node.
 func (m *machine) enrollDuplicateUUID() {
 	otherMAC := strings.Replace(m.node.Facts.MACs[0], "52:54", "52:55", 1)
-	r, err := m.enroll(m.node.Facts.UUID, m.node.Facts.Serial+"T", []string{otherMAC})
+	_, r, err := m.enroll(m.node.Facts.UUID, m.node.Facts.Serial+"T", []string{otherMAC})
 	if err != nil {
 		m.w.logRejection(err)
 		return
@@ -319,11 +345,7 @@ func (m *machine) partition(d time.Duration) {
 	m.injectFault(func() { m.partitioned = true })
 	h := m.hypervisor()
 	h.SetCutOff(true)
-	waitID := m.waitID
-	if m.poll != nil {
-		m.abandonPoll()
-		w.scheduleTimeout(m, waitID, request{call: sim.CallNext})
-	}
+	m.abandonPoll()
 	w.scheduleAfter(d, func() {
 		m.partitioned = false
 		h.SetCutOff(false)

@@ -1,134 +1,182 @@
 package scenario
 
 import (
-	"encoding/json"
-	"fmt"
-	"time"
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httptrace"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/httpapi"
-	"muster.internal/internal/credential"
-	"muster.internal/internal/host/agent"
-	"muster.internal/internal/sim"
+	"muster.internal/client"
+	"muster.internal/internal/control"
 )
 
-// A transport implements sim.Transport over the simulated network.
-type transport struct{ *machine }
+// A transport is the http.RoundTripper of one of an agent's clients. It sends requests over the simulated
+// network.
+type transport struct {
+	m     *machine
+	trust client.Trust
 
-// callCertificate names the call that requests a certificate, authenticating with the agent key.
-const callCertificate = "certificate"
-
-// callKey names the call that requests the next agent key.
-const callKey = "key"
-
-func (l transport) Call(name string, in, out any) error {
-	if name == sim.CallDigests && l.lying {
-		return nil // the scenario step "lie" has sent false digests for this agent; keep them in effect
-	}
-	credentials := httpapi.Credentials{Certificate: l.identity.Certificate}
-	if name == sim.CallRefresh {
-		credentials = httpapi.Credentials{Bearer: l.key}
-	}
-	return l.call(name, in, out, credentials)
+	// The transport has one connection, which lasts until it is closed or the control plane restarts.
+	server *control.Control // nil without a connection
+	tls    *tls.ConnectionState
 }
 
-// call sends a request over the simulated network, and blocks the agent until the reply arrives or
-// times out. It decodes the reply into out, unless out is nil.
-func (m *machine) call(name string, in, out any, credentials httpapi.Credentials) error {
-	text, err := json.Marshal(in)
+// A call is one HTTP request, as the agent sees it. The network may deliver it twice; see exchange.
+type call struct {
+	m         *machine
+	transport *transport
+	kernel    *kernel
+	thread    *thread // waits for the response
+	request   *http.Request
+	body      []byte
+
+	response *http.Response
+	err      error
+	isOver   bool        // the agent has stopped waiting
+	isHeld   bool        // the thread's timers are suspended
+	isClosed bool        // the control plane has learned that the agent closed the connection
+	polls    []*exchange // the copies of the request that the control plane has held open
+}
+
+// RoundTrip blocks the agent's thread until the response arrives, or the client's own time limits end the
+// request's context.
+func (t *transport) RoundTrip(r *http.Request) (*http.Response, error) {
+	w, k, ctx := t.m.w, t.m.kernel, r.Context()
+	body, err := readBody(r)
+	if err != nil {
+		return nil, err
+	}
+	if ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	}
+	c := &call{m: t.m, transport: t, kernel: k, thread: k.current, request: r, body: body}
+	if !c.hasRoute() {
+		if k.Sleep(ctx, dialTimeout) != nil {
+			return nil, context.Cause(ctx)
+		}
+		return nil, errNoRoute
+	}
+	if trace := httptrace.ContextClientTrace(ctx); trace != nil {
+		trace.GotConn(httptrace.GotConnInfo{})
+	}
+	w.sendCall(c)
+	k.await(func() bool { return c.isOver || ctx.Err() != nil })
+	if c.isOver {
+		return c.response, c.err
+	}
+	c.isOver = true
+	c.resumeTimers()
+	w.plane.closeCall(c)
+	return nil, context.Cause(ctx)
+}
+
+func (t *transport) CloseIdleConnections() { t.server = nil }
+
+func readBody(r *http.Request) ([]byte, error) {
+	if r.Body == nil {
+		return nil, nil
+	}
+	defer r.Body.Close()
+	return io.ReadAll(r.Body)
+}
+
+// connect makes the decisions of a TLS handshake, unless the transport is connected. The server chooses
+// its certificate for the CAs that the client names, and the client verifies it by the machine's clock.
+func (t *transport) connect(server *control.Control, host string) error {
+	if t.server == server && t.tls.ServerName == host {
+		return nil
+	}
+	config, err := t.trust.TLSConfig()
 	if err != nil {
 		return err
 	}
-	r := m.wait(request{call: name, body: text, credentials: credentials})
-	if r.err != nil {
-		return r.err
+	offered, err := server.Core.Authority.Config().GetCertificate(&tls.ClientHelloInfo{SupportedProtos: config.NextProtos})
+	if err != nil {
+		return err
 	}
-	if out == nil {
-		return nil
+	if _, err := offered.Leaf.Verify(x509.VerifyOptions{DNSName: host, Roots: config.RootCAs, CurrentTime: t.m.now()}); err != nil {
+		return &tls.CertificateVerificationError{Err: err}
 	}
-	return json.Unmarshal(r.body, out)
-}
-
-// Certify implements sim.Transport. It first finishes a key rotation that was interrupted.
-func (l transport) Certify(renew, rekey bool) error {
-	m := l.machine
-	now := m.w.now.Add(m.skew)
-	if m.nextKey != "" {
-		return l.activateNextKey()
-	}
-	isForced := renew || rekey
-	if !isForced && m.identity.Fresh(now) {
-		return nil
-	}
-	if rekey && m.identity.Valid(now) {
-		return l.rekey()
-	}
-	id := m.identity
-	if id.Key == nil {
-		var err error
-		if id, err = credential.NewIdentity(); err != nil {
-			return err
-		}
-	}
-	err := l.requestCertificate(id, m.key)
-	if err != nil && m.identity.Valid(now) && !isForced {
-		return nil // the old certificate is still valid, so the renewal can be retried later
-	}
-	return err
-}
-
-func (l transport) Node() string { return l.identity.NodeID() }
-
-func (l transport) Expunged(tombstone string) bool {
-	return credential.VerifyTombstone(l.w.plane.ca, l.key, tombstone) || credential.VerifyTombstone(l.w.plane.ca, l.nextKey, tombstone)
-}
-
-// callStopped names the call that confirms that an expunged machine's workloads have stopped.
-const callStopped = "stopped"
-
-func (l transport) ConfirmStopped() (r api.StopReceipt, err error) {
-	err = l.call(callStopped, api.StopConfirmation{APIKey: l.key}, &r, httpapi.Credentials{})
-	if l.nextKey != "" && api.IsCode(err, api.CodeUnauthenticated) {
-		err = l.call(callStopped, api.StopConfirmation{APIKey: l.nextKey}, &r, httpapi.Credentials{})
-	}
-	return r, err
-}
-
-func (l transport) PowerOff() error {
-	if !l.fleetOwned {
-		l.w.fail("%s powered itself off, but it is a shared machine", l.name)
-	}
-	l.w.scheduleAfter(time.Second, l.powerOff)
+	t.server, t.tls = server, &tls.ConnectionState{ServerName: host, PeerCertificates: []*x509.Certificate{offered.Leaf}}
 	return nil
 }
 
-func (l transport) DeleteIdentity() error {
-	l.identity, l.key = credential.Identity{}, ""
-	return nil
+// hasRoute reports whether messages can pass between the machine and the call's address.
+func (c *call) hasRoute() bool { return !c.m.isIsolated() && c.m.w.blocked[c.request.URL.Host] == 0 }
+
+// isAwaited reports whether the agent is still waiting for the response.
+func (c *call) isAwaited() bool { return !c.isOver && !c.kernel.isHalted }
+
+// complete ends the agent's wait, unless it has ended already.
+func (c *call) complete(response *http.Response, err error) {
+	if !c.isAwaited() {
+		return
+	}
+	c.isOver, c.response, c.err = true, response, err
+	c.resumeTimers()
+	for _, q := range c.polls {
+		c.m.w.plane.abandonPoll(q) // a duplicate of the request may still be open
+	}
+	c.kernel.run()
 }
 
-func (l transport) Reboot() error {
-	m := l.machine
-	m.w.scheduleAfter(time.Second, func() {
-		if !m.forcedReboot && m.on {
-			m.w.invariants.checkReboot(m)
-		}
-		m.forcedReboot = false
-		m.powerOff()
-		m.w.scheduleAfter(time.Minute, m.powerOn)
-	})
-	return nil
+// suspendTimers suspends the client's time limits while the control plane holds its poll open. That takes
+// the place of the server's keepalives, and of repeating the poll every minute.
+func (c *call) suspendTimers() {
+	c.isHeld = true
+	for _, t := range c.thread.timers {
+		t.suspend()
+	}
 }
 
-func (l transport) Sleep(d time.Duration) error {
-	l.wait(request{sleep: d})
-	return nil
+// resumeTimers undoes suspendTimers.
+func (c *call) resumeTimers() {
+	if !c.isHeld {
+		return
+	}
+	c.isHeld = false
+	for _, t := range c.thread.timers {
+		t.restart()
+	}
 }
 
-func (l transport) Moment() agent.Moment {
-	return agent.Moment{Wall: l.w.now.Add(l.skew), Boot: fmt.Sprint(l.name, " ", l.boots), Up: l.w.now.Sub(l.poweredOnAt)}
+// newServerRequest returns a machine's request as the control plane's HTTP server would pass it to the API.
+// certificate is the client's, and may be nil.
+func (m *machine) newServerRequest(ctx context.Context, sent *http.Request, body []byte, certificate *tls.Certificate) *http.Request {
+	r := sent.Clone(ctx)
+	r.Proto, r.ProtoMajor, r.ProtoMinor = "HTTP/1.1", 1, 1
+	r.Body = io.NopCloser(bytes.NewReader(body))
+	r.RemoteAddr = net.JoinHostPort(m.node.Address, "40000")
+	r.Header.Del(api.KeepaliveHeader) // the API would send keepalives in real time
+	r.TLS = new(tls.ConnectionState)
+	if certificate != nil {
+		r.TLS.PeerCertificates = []*x509.Certificate{certificate.Leaf}
+	}
+	return r
 }
 
-func (l transport) Rand() float64 { return l.w.rng.Float64() }
+// An instantTransport passes anonymous requests straight to the control plane, which must be running.
+type instantTransport struct {
+	m          *machine
+	losesReply bool // the next reply is lost
+}
 
-func (l transport) Log(text string) { l.w.logf("%s logs: %s", l.name, l.w.replaceIDs(text)) }
+func (t *instantTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	body, err := readBody(r)
+	if err != nil {
+		return nil, err
+	}
+	recorder := httptest.NewRecorder()
+	t.m.w.plane.serve(recorder, t.m.newServerRequest(t.m.w.ctx, r, body, nil))
+	if t.losesReply {
+		t.losesReply = false
+		return nil, errReset
+	}
+	return recorder.Result(), nil
+}
