@@ -9,14 +9,12 @@ package main
 
 import (
 	"context"
-	"encoding/base64"
 	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
 	"runtime"
-	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -24,7 +22,10 @@ import (
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/selfhost"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/host/nodeclient"
+	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/sim"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // goal limits the CPU time per machine in the large fleet, as a multiple of the CPU time per machine
@@ -103,11 +104,22 @@ func enroll(ctx context.Context, f *control.Features, n int) error {
 	if err != nil {
 		return err
 	}
-	_, err = f.Registration.RedeemToken(ctx, f.Core.Now(), api.Caller{Source: "192.0.2.1"}, api.EnrollRequest{
-		TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(secret), Nonce: strings.Repeat("1", 32),
-		ServerUUID: m.UUID, Hostname: m.Hostname, Sysinfo: m.Sysinfo(api.Build),
-	})
+	_, _, err = nodeclient.Enrollment{
+		Token: enrolltoken.Token{ID: token.ID, Secret: secret}, API: directEnrollment{features: f},
+		Machine: api.EnrollRequest{ServerUUID: m.UUID, Hostname: m.Hostname, Sysinfo: m.Sysinfo(api.Build)},
+		Sleep:   ctxtime.Sleep, Log: func(text string) { fmt.Println(text) },
+	}.Redeem(ctx)
 	return err
+}
+
+// A directEnrollment passes enrollments to a control plane in this process. It supports no other call.
+type directEnrollment struct {
+	api.AgentService
+	features *control.Features
+}
+
+func (d directEnrollment) Enroll(ctx context.Context, r api.EnrollRequest) (api.EnrollReply, error) {
+	return d.features.Registration.RedeemToken(ctx, d.features.Core.Now(), api.Caller{Source: "192.0.2.1"}, r)
 }
 
 // A result holds the costs per machine for one size of fleet.

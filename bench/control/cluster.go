@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"time"
 
 	"muster.internal/bench/plane"
 	"muster.internal/internal/testbed/pgtest"
@@ -51,6 +52,22 @@ func (c *cluster) close() {
 	if c.postgres != nil {
 		c.postgres.Stop()
 	}
+}
+
+func (c *cluster) urls() (all []string) {
+	for _, m := range c.replicas {
+		all = append(all, m.URL())
+	}
+	return all
+}
+
+// readCPU returns the sum of the CPU times of the replicas that are running.
+func (c *cluster) readCPU() (sum time.Duration) {
+	for _, m := range c.replicas {
+		cpu, _ := readCPUClock(m.Pid()) // readUsage reports a replica that has exited
+		sum += cpu
+	}
+	return sum
 }
 
 // kill sends SIGKILL to every replica. PostgreSQL keeps running.

@@ -40,6 +40,14 @@ func TestSmallFleet(t *testing.T) {
 	if c := all[0].Phases[deployPhase]; c.Declarations < 5 || c.Applies < 5 || c.MostBytes == 0 || c.AuditEntries == 0 || c.Growth <= 0 {
 		t.Errorf("the deployment was not counted: %+v", c)
 	}
+	for _, name := range []string{killPhase, powerPhase} {
+		if got := all[0].Phases[name].Requests; got != 1 {
+			t.Errorf("%s: each node returned with %v requests, want 1", name, got)
+		}
+	}
+	if got := all[0].Phases[renewPhase].Requests; got != 2 {
+		t.Errorf("each node renewed its certificate and polled with %v requests, want 2", got)
+	}
 	if err := compareReads(t.Context(), settings{hosts: 2, program: program, samples: 1, offline: true}); err != nil {
 		t.Fatal(err)
 	}

@@ -5,25 +5,18 @@ package main
 import (
 	"context"
 	"fmt"
-	"os"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/bench/plane"
-	"muster.internal/client"
 	"muster.internal/internal/domain/shared"
-	"muster.internal/internal/host/agent"
 )
 
 const (
-	maxOperatorCalls = 16 // maximum concurrent operator calls
-	// maxHostCalls limits concurrent calls other than polls. The simulated hosts share
-	// this machine's CPUs, so with a higher limit, calls would time out because the hosts
-	// are slow, not because musterd is. Polls
-	// are not limited, so hosts still reconnect all at once.
-	maxHostCalls = 256
+	maxOperatorCalls = 16  // maximum concurrent operator calls
+	renewingHosts    = 100 // how many hosts renew their certificates
 	// maxWait limits every wait. It is long enough for a rollout in a large fleet while musterd gets
 	// only a fraction of a core.
 	maxWait = 2 * time.Hour
@@ -31,32 +24,25 @@ const (
 
 // A fleet holds the simulated hosts and the benchmark's measurements.
 type fleet struct {
-	ctx       context.Context
-	stop      context.CancelFunc
-	cluster   *cluster
-	musterd   *plane.Musterd // the replica that operators use
-	anonymous *client.Client
-	operator  *operator // started once the first node exists
-	hosts     []*simulatedHost
-	callSlots chan struct{}      // semaphore for maxHostCalls
-	running   sync.WaitGroup     // the hosts' agent loops
-	powerCtx  context.Context    // ends when the hosts are powered off
-	powerOff  context.CancelFunc // powers off all hosts
+	ctx      context.Context
+	stop     context.CancelFunc
+	cluster  *cluster
+	musterd  *plane.Musterd // the replica that operators use
+	operator *operator      // started once the first node exists
+	hosts    []*simulatedHost
+	turns    chan struct{} // semaphore for maxTurns
+	sets     sharedSets
 
 	result  result
 	failing *simulatedHost // the host on which the benchmark makes the service's health check fail
 
-	// lentSets holds, by name, the DNS zones and overlay peer lists that host 0 has downloaded, for
-	// all other hosts to use as their own copies. It is nil until lendSets is called.
-	lentSets atomic.Pointer[map[string]shared.Set]
-
-	lostLinks causes       // why agents lost the control plane in this phase
-	failed    atomic.Int64 // failed calls in this phase, excluding polls
-	slowest   atomic.Int64 // nanoseconds of the slowest call in this phase, excluding polls
+	failures causes       // why polls and uploads failed in this phase
+	slowest  atomic.Int64 // nanoseconds of the slowest upload in this phase
 }
 
 func newFleet(ctx context.Context, c *cluster, n int) *fleet {
-	f := &fleet{cluster: c, musterd: c.replicas[0], callSlots: make(chan struct{}, maxHostCalls)}
+	f := &fleet{cluster: c, musterd: c.replicas[0], turns: make(chan struct{}, maxTurns)}
+	f.sets.newest = map[string]shared.Set{}
 	f.ctx, f.stop = context.WithCancel(ctx)
 	f.result = result{Hosts: n, Phases: map[string]cost{}}
 	if c.postgres != nil {
@@ -69,34 +55,19 @@ func newFleet(ctx context.Context, c *cluster, n int) *fleet {
 }
 
 func (f *fleet) addHost() *simulatedHost {
-	n := len(f.hosts)
-	h := &simulatedHost{fleet: f, index: n, replica: f.cluster.replicas[n%len(f.cluster.replicas)]}
-	h.health.updates = make(chan struct{}, 1)
+	h := &simulatedHost{fleet: f, index: len(f.hosts), owned: []resource.Owned{}}
+	h.meter.fleet, h.store.sets = f, &f.sets
+	h.store.borrowsSets = 0 < h.index && h.index < f.result.Hosts
 	f.hosts = append(f.hosts, h)
 	return h
 }
 
 func (f *fleet) close() {
 	f.stop()
-	f.running.Wait()
-	f.resetHosts()
+	stopAgents(f.hosts)
 	if f.operator != nil {
 		f.operator.close()
 	}
-}
-
-// timeCall runs a host's call to musterd, within the limit of maxHostCalls. It records the duration
-// in f.slowest, and counts a failure in f.failed.
-func timeCall[T any](f *fleet, call func() (T, error)) (T, error) {
-	f.callSlots <- struct{}{}
-	defer func() { <-f.callSlots }()
-	start := time.Now()
-	v, err := call()
-	storeMax(&f.slowest, time.Since(start))
-	if err != nil {
-		f.failed.Add(1)
-	}
-	return v, err
 }
 
 // storeMax atomically stores d in *to, if d is greater than the value there.
@@ -140,9 +111,6 @@ func (f *fleet) forEach(hosts []*simulatedHost, do func(h *simulatedHost) error)
 // enrollAll enrolls every host. It starts the operator subprocess once the first host is enrolled,
 // because that subprocess repeatedly fetches the first host's node.
 func (f *fleet) enrollAll() (err error) {
-	if f.anonymous, err = f.musterd.Client("", client.Trust{CA: f.musterd.CA}); err != nil {
-		return err
-	}
 	if err := f.hosts[0].enroll(f.ctx); err != nil {
 		return err
 	}
@@ -152,29 +120,9 @@ func (f *fleet) enrollAll() (err error) {
 	return f.forEach(f.hosts[1:], func(h *simulatedHost) error { return h.enroll(f.ctx) })
 }
 
-// powerOn starts the agent loop of every host.
-func (f *fleet) powerOn() {
-	f.powerCtx, f.powerOff = context.WithCancel(f.ctx)
-	for _, h := range f.hosts {
-		f.start(h)
-	}
-}
-
-// start runs the agent loop of one host in the background, until the fleet is powered off.
-func (f *fleet) start(h *simulatedHost) {
-	h.powerCtx = h.traffic.watch(f.powerCtx)
-	f.running.Go(func() {
-		err := agent.Run(h)
-		if h.powerCtx.Err() == nil { // the loop should end only when the host is powered off
-			fmt.Fprintf(os.Stderr, "host %d exited: %v\n", h.index, err)
-		}
-	})
-}
-
-// resetHosts closes the connections and ends the health checks of all hosts, which must be powered off.
-func (f *fleet) resetHosts() {
-	for _, h := range f.hosts {
-		h.boot()
+func startAgents(hosts []*simulatedHost) {
+	for _, h := range hosts {
+		h.start()
 	}
 }
 
@@ -235,23 +183,50 @@ func (f *fleet) countHosts(match func(h *simulatedHost) bool) (n int) {
 // waitForPolls waits until every host has sent a poll since t. It does not count open polls,
 // because in a large fleet some hosts are always between polls.
 func (f *fleet) waitForPolls(t time.Time) error {
-	return f.waitForHosts("has polled", func(h *simulatedHost) bool { return h.lastPoll.Load() > t.UnixNano() })
+	return f.waitForHosts("has polled", func(h *simulatedHost) bool { return h.meter.lastPoll.Load() > t.UnixNano() })
 }
 
 // waitForDelivery waits until every host has received a change since t, has processed the change,
 // and has sent its next poll.
 func (f *fleet) waitForDelivery(t time.Time) error {
 	return f.waitForHosts("has the change", func(h *simulatedHost) bool {
-		news := h.lastNews.Load()
-		return news > t.UnixNano() && h.lastPoll.Load() > news
+		news := h.meter.lastNews.Load()
+		return news > t.UnixNano() && h.meter.lastPoll.Load() > news
 	})
 }
 
-// connectAll powers on all hosts and waits until each has sent a poll.
+// waitForReturn waits until every host has polled since t, and musterd has dealt with those polls. musterd
+// holds a poll without confirming it, so the only sign of that is a second in which the hosts send nothing
+// new and musterd uses less than half a core. An overloaded fleet never shows it, so the wait is limited.
+func (f *fleet) waitForReturn(t time.Time) error {
+	const maxSeconds = 30
+	if err := f.waitForPolls(t); err != nil {
+		return err
+	}
+	for range maxSeconds {
+		requests, cpu := f.countRequests(), f.cluster.readCPU()
+		if err := f.wait(time.Second); err != nil {
+			return err
+		}
+		if f.countRequests() == requests && f.cluster.readCPU()-cpu < time.Second/2 {
+			break
+		}
+	}
+	return nil
+}
+
+func (f *fleet) countRequests() (n int64) {
+	for _, h := range f.hosts {
+		n += h.meter.requests.Load()
+	}
+	return n
+}
+
+// connectAll starts all agents, and waits until they are connected.
 func (f *fleet) connectAll() error {
 	now := time.Now()
-	f.powerOn()
-	return f.waitForPolls(now)
+	startAgents(f.hosts)
+	return f.waitForReturn(now)
 }
 
 // crashAndRestart kills every replica, calls duringOutage, restarts them, and waits until
@@ -276,15 +251,38 @@ func (f *fleet) crashAndRestart(duringOutage func() error) error {
 	if err := f.operator.send(msgUp); err != nil {
 		return err
 	}
-	return f.waitForPolls(up)
+	return f.waitForReturn(up)
 }
 
-// powerLoss restarts all hosts at once. They keep their persistent state.
+// powerLoss reboots all hosts at once. Their agents start with a new boot ID and their saved state.
 func (f *fleet) powerLoss() error {
-	f.powerOff()
-	f.running.Wait()
-	f.resetHosts()
-	f.powerOn()
+	stopAgents(f.hosts)
+	for _, h := range f.hosts {
+		h.boot()
+	}
+	startAgents(f.hosts)
+	return nil
+}
+
+// renewCertificates restarts some agents with certificates that are due for renewal, and waits until each
+// of them polls with a new one.
+func (f *fleet) renewCertificates() error {
+	hosts := f.hosts[:min(len(f.hosts), renewingHosts)]
+	stopAgents(hosts)
+	for _, h := range hosts {
+		h.store.ageCertificate()
+		h.store.certificates.Store(0)
+	}
+	start := time.Now()
+	startAgents(hosts)
+	for _, h := range hosts {
+		err := f.waitUntil(h.hostname()+" has renewed its certificate", 100*time.Millisecond, func() bool {
+			return h.store.certificates.Load() > 0 && h.meter.lastPoll.Load() > start.UnixNano()
+		})
+		if err != nil {
+			return err
+		}
+	}
 	return nil
 }
 

@@ -139,7 +139,9 @@ func (f *fleet) measureFloors() (all floors, err error) {
 		}
 	}()
 	connected, err := s.measure(func() error {
-		return f.forEach(f.hosts, func(h *simulatedHost) error { return clients[h.index].connect(address, h.identity.TLS()) })
+		return f.forEach(f.hosts, func(h *simulatedHost) error {
+			return clients[h.index].connect(address, h.store.Credentials.Identity.TLS())
+		})
 	})
 	if err != nil {
 		return all, err

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/host/agent"
 )
 
 const packagesPerHost = 600 // typical of a Debian server with a few services
@@ -57,14 +56,14 @@ func measurePackages(ctx context.Context, s settings, numLists int) error {
 	f := newFleet(ctx, c, s.hosts)
 	defer f.close()
 	fmt.Println(f.result.setup())
-	var first, restarted, refreshed uploadCount
+	var firstLists, restartLists, refreshLists int
 	var listing, query time.Duration
 	today := time.Now().UTC()
 	if err := f.runPhases([]phase{
 		{name: "enroll", do: f.enrollAll},
-		{name: "report", do: func() error { return f.reportSoftware(numLists, today.Add(-24*time.Hour), &first) }},
-		{name: "restart", do: func() error { return f.reportSoftware(numLists, today.Add(-24*time.Hour), &restarted) }},
-		{name: "refresh", do: func() error { return f.reportSoftware(numLists, today, &refreshed) }},
+		{name: "report", do: func() error { return f.reportSoftware(numLists, today.Add(-24*time.Hour), &firstLists) }},
+		{name: "restart", do: func() error { return f.reportSoftware(numLists, today.Add(-24*time.Hour), &restartLists) }},
+		{name: "refresh", do: func() error { return f.reportSoftware(numLists, today, &refreshLists) }},
 		{name: "query", do: func() (err error) {
 			listing, query, err = f.timePackageQuery(s.samples)
 			return err
@@ -72,40 +71,44 @@ func measurePackages(ctx context.Context, s settings, numLists int) error {
 	}); err != nil {
 		return err
 	}
-	fmt.Printf("%d lists were uploaded; listing the machines takes %v, and the query %v\n", first.lists.Load(), listing, query)
+	fmt.Printf("%d lists were uploaded; listing the machines takes %v, and the query %v\n", firstLists, listing, query)
 	t := goalTable{tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)}
 	fmt.Fprint(t, "\nwork\tfigure\tmeasured\tat most\t\n")
-	t.add("restart", f.result, "uploads", float64(restarted.requests.Load()), 0)
-	t.add("daily refresh", f.result, "uploads of an unchanged list", float64(refreshed.lists.Load()), 0)
+	t.add("restart", f.result, "requests per node", f.result.Phases["restart"].Requests, 1)
+	t.add("restart", f.result, "uploads of an unchanged list", float64(restartLists), 0)
+	t.add("daily refresh", f.result, "uploads of an unchanged list", float64(refreshLists), 0)
 	t.add("package query", f.result, "time / that of listing the machines", ratio(query, listing), maxReadRatio)
 	return t.Flush()
 }
 
-// An uploadCount counts the hosts' software reports, and how many of them contained a package list.
-type uploadCount struct{ requests, lists atomic.Int64 }
+// hostSoftware is the software of one host. The host collects the list of its packages only when musterd
+// asks for it.
+type hostSoftware struct {
+	sample    *api.Software // shared with other hosts
+	wantsList atomic.Bool
+}
 
-// reportSoftware simulates a restart of each host's agent, but runs only the step that reports the
-// installed software. numLists is the number of distinct package lists in the fleet, and refreshed is
-// the time to report as RefreshedAt. The uploads are added to count.
-func (f *fleet) reportSoftware(numLists int, refreshed time.Time, count *uploadCount) error {
-	return f.forEach(f.hosts, func(h *simulatedHost) error {
-		h.powerCtx = f.ctx
-		h.boot()
-		if err := h.Certify(false, false); err != nil {
-			return err
-		}
-		defer h.boot() // closes the connection
-		s := sampleSoftware(h.index%numLists, refreshed)
-		return h.upload(s.SoftwareSummary, func() error {
-			return agent.SendSoftware(s, func(s api.Software) (api.SoftwareReceipt, error) {
-				count.requests.Add(1)
-				if len(s.Packages) > 0 {
-					count.lists.Add(1)
-				}
-				return h.certClient.LinkSoftware(h.powerCtx, s)
-			})
-		})
-	})
+func (s *hostSoftware) report() *api.Software {
+	if s.wantsList.Load() {
+		return s.sample
+	}
+	return &api.Software{SoftwareSummary: s.sample.SoftwareSummary}
+}
+
+// reportSoftware runs each host's agent until it has reported its software. numLists is the number of
+// distinct package lists in the fleet, and refreshed is the time to report as RefreshedAt. It sets *lists to
+// the number of hosts that had to upload their list.
+func (f *fleet) reportSoftware(numLists int, refreshed time.Time, lists *int) error {
+	samples := make([]api.Software, numLists)
+	for n := range samples {
+		samples[n] = sampleSoftware(n, refreshed)
+	}
+	for _, h := range f.hosts {
+		h.software = &hostSoftware{sample: &samples[h.index%numLists]}
+	}
+	err := f.connectBriefly()
+	*lists = f.countHosts(func(h *simulatedHost) bool { return h.software.wantsList.Load() })
+	return err
 }
 
 // timePackageQuery returns the median time to fetch all pages of the list of machines, and the median

@@ -16,8 +16,8 @@ type phase struct {
 	name string
 	do   func() error
 	// concerns reports whether the phase is meant to change a host. It is called after the phase has
-	// ended. Declarations, applies and bytes are counted only on the hosts for which it returns false,
-	// to show what the phase costs hosts that are not involved. If it is nil, all hosts count.
+	// ended. Declarations, applies, requests and bytes are counted only on the hosts for which it returns
+	// false, to show what the phase costs hosts that are not involved. If it is nil, all hosts count.
 	concerns func(h *simulatedHost) bool
 }
 
@@ -26,7 +26,8 @@ type cost struct {
 	Time, CPU, PostgresCPU time.Duration
 	PeakMemory             int64
 	Declarations, Applies  int64
-	MeanBytes, MostBytes   int64 // received by one host
+	Requests               float64 // mean for one host; see hostMeter.requests
+	MeanBytes, MostBytes   int64   // received by one host
 	AuditEntries           int64
 	Growth                 int64 // of the database
 	Operator               operatorStats
@@ -40,11 +41,12 @@ type snapshot struct {
 	hosts     []hostCounters
 }
 
-type hostCounters struct{ declarations, applies, bytes int64 }
+type hostCounters struct{ declarations, applies, requests, bytes int64 }
 
 func (f *fleet) takeSnapshot() (s snapshot, err error) {
 	for _, h := range f.hosts {
-		s.hosts = append(s.hosts, hostCounters{h.declarations.Load(), h.applies.Load(), h.traffic.received()})
+		m := &h.meter
+		s.hosts = append(s.hosts, hostCounters{m.declarations.Load(), h.applies.Load(), m.requests.Load(), m.received()})
 	}
 	if s.usage, err = f.cluster.readUsage(); err != nil {
 		return s, err
@@ -64,8 +66,8 @@ func (f *fleet) readAuditHead() (int64, error) {
 }
 
 func (f *fleet) runPhases(all []phase) error {
-	fmt.Printf("%-18s %8s %8s %9s %8s %8s %9s %7s %9s   %s\n",
-		"phase", "time s", "CPU s", "peak", "declared", "applied", "per node", "audit", "growth", "operator: median, slowest")
+	fmt.Printf("%-18s %8s %8s %9s %8s %8s %8s %9s %7s %9s   %s\n",
+		"phase", "time s", "CPU s", "peak", "declared", "applied", "requests", "per node", "audit", "growth", "operator: median, slowest")
 	for _, p := range all {
 		if err := f.runPhase(p); err != nil {
 			return fmt.Errorf("%s: %w", p.name, err)
@@ -77,7 +79,6 @@ func (f *fleet) runPhases(all []phase) error {
 // runPhase runs one phase, and records and prints its cost.
 func (f *fleet) runPhase(p phase) error {
 	f.slowest.Store(0)
-	f.failed.Store(0)
 	before, err := f.takeSnapshot()
 	if err != nil {
 		return err
@@ -111,7 +112,7 @@ func (f *fleet) costBetween(before, after snapshot, excluded func(h *simulatedHo
 	if after.pid == before.pid { // after a restart of musterd, its CPU time has begun again at zero
 		c.CPU -= before.cpu
 	}
-	var hosts, bytes int64
+	var hosts, requests, bytes int64
 	for i, was := range before.hosts { // leaves out a host that has joined between the snapshots
 		if excluded != nil && excluded(f.hosts[i]) {
 			continue
@@ -121,29 +122,31 @@ func (f *fleet) costBetween(before, after snapshot, excluded func(h *simulatedHo
 		c.Applies += is.applies - was.applies
 		c.MostBytes = max(c.MostBytes, is.bytes-was.bytes)
 		bytes += is.bytes - was.bytes
+		requests += is.requests - was.requests
 		hosts++
 	}
 	c.MeanBytes = bytes / max(hosts, 1)
+	c.Requests = ratio(requests, max(hosts, 1))
 	return c
 }
 
 func (f *fleet) printCost(name string, c cost) {
-	fmt.Printf("%-18s %8.1f %8.2f %9s %8d %8d %9s %7d %9s   %v, %v",
+	fmt.Printf("%-18s %8.1f %8.2f %9s %8d %8d %8.2f %9s %7d %9s   %v, %v",
 		name, c.Time.Seconds(), c.CPU.Seconds(), formatBytes(c.PeakMemory),
-		c.Declarations, c.Applies, formatBytes(c.MeanBytes), c.AuditEntries, formatBytes(c.Growth),
+		c.Declarations, c.Applies, c.Requests, formatBytes(c.MeanBytes), c.AuditEntries, formatBytes(c.Growth),
 		c.Operator.Median.Round(time.Millisecond), c.Operator.Slowest.Round(time.Millisecond))
 	if f.cluster.postgres != nil {
 		fmt.Printf("; PostgreSQL used %.2f s", c.PostgresCPU.Seconds())
 	}
 	if slowest := time.Duration(f.slowest.Load()); slowest > time.Second {
-		fmt.Printf("; slowest host call %v", slowest.Round(time.Millisecond))
+		fmt.Printf("; slowest upload %v", slowest.Round(time.Millisecond))
 	}
-	if hosts := f.failed.Load(); hosts+c.Operator.Failed > 0 {
-		fmt.Printf("; failed: %d operator calls, %d host calls", c.Operator.Failed, hosts)
+	if c.Operator.Failed > 0 {
+		fmt.Printf("; %d operator calls failed", c.Operator.Failed)
 	}
 	fmt.Println()
-	for cause, n := range f.lostLinks.take() {
-		fmt.Printf("    %d lost links: %s\n", n, cause)
+	for cause, n := range f.failures.take() {
+		fmt.Printf("    %d polls or uploads failed: %s\n", n, cause)
 	}
 }
 

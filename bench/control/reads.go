@@ -71,7 +71,7 @@ func (f *fleet) prepareReads(s settings) error {
 	fmt.Println(f.result.setup())
 	connect, deploy := f.connectAll, f.deployConfig
 	if s.offline {
-		connect, deploy = f.describeAll, f.placeConfig
+		connect, deploy = f.connectBriefly, f.placeConfig
 	}
 	return f.runPhases([]phase{
 		{name: "enroll", do: f.enrollAll},
@@ -89,13 +89,10 @@ func (f *fleet) deployConfig() error {
 	return f.waitForHosts("has its files", func(h *simulatedHost) bool { return h.contents().baseModules > 0 })
 }
 
-// describeAll sends each host's sysinfo, which the planner needs, without starting its agent.
-func (f *fleet) describeAll() error {
-	return f.forEach(f.hosts, func(h *simulatedHost) error {
-		request := api.RefreshRequest{Hostname: h.hostname(), Sysinfo: h.sysinfo(), Version: api.Build}
-		_, err := f.anonymous.WithToken(h.key).Refresh(f.ctx, request)
-		return err
-	})
+// connectBriefly runs the agents only until they have sent their inventory, which the planner needs.
+func (f *fleet) connectBriefly() error {
+	defer stopAgents(f.hosts)
+	return f.connectAll()
 }
 
 // placeConfig adds the module of configModule, and waits until the planner has placed it.

@@ -17,6 +17,10 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/host/nodeclient"
+	"muster.internal/internal/proto/enrolltoken"
+	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/sys/ctxtime"
 	"muster.internal/internal/testbed"
 )
 
@@ -160,6 +164,23 @@ func (m *Musterd) URL() string { return "https://" + m.address }
 // Client returns a client for the control plane. The token may be empty.
 func (m *Musterd) Client(token string, t client.Trust) (*client.Client, error) {
 	return client.New(m.URL(), token, t)
+}
+
+// Enroll issues an enrollment token, and redeems it for a machine as an agent does. To save a handshake for
+// each machine, it uses the connections of m.Admin.
+func (m *Musterd) Enroll(ctx context.Context, machine api.EnrollRequest) (c setup.Credential, r api.EnrollReply, err error) {
+	issued, err := m.Admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{})
+	if err != nil {
+		return c, r, err
+	}
+	token, err := enrolltoken.Decode(issued.Token)
+	if err != nil {
+		return c, r, err
+	}
+	return nodeclient.Enrollment{
+		Token: token, CA: m.CA, API: m.Admin.WithToken(""), Machine: machine,
+		Sleep: ctxtime.Sleep, Log: func(text string) { fmt.Println("  enrolling:", text) },
+	}.Redeem(ctx)
 }
 
 // Kill sends SIGKILL and waits for the process to exit.

@@ -4,7 +4,6 @@ package main
 
 import (
 	"context"
-	"encoding/base64"
 	"fmt"
 	"net/http"
 	"slices"
@@ -13,8 +12,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/client"
-	"muster.internal/internal/proto/enrolltoken"
+	"muster.internal/bench/plane"
 	"muster.internal/internal/sim/redfish"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -36,7 +34,7 @@ type machine struct {
 
 // A hall is a simulated server room: a set of machines whose BMCs musterd controls.
 type hall struct {
-	admin    *client.Client
+	musterd  *plane.Musterd
 	machines []machine
 }
 
@@ -82,7 +80,7 @@ func (h *hall) startHealthChecks(ctx context.Context, shouldHang bool) error {
 			return nil
 		}})
 		// Submitting the BMC's address and login again makes musterd check its health right away.
-		if _, err := h.admin.ConfirmBMC(ctx, m.id, m.request); err != nil {
+		if _, err := h.musterd.Admin.ConfirmBMC(ctx, m.id, m.request); err != nil {
 			return err
 		}
 	}
@@ -97,22 +95,14 @@ func (h *hall) startHealthChecks(ctx context.Context, shouldHang bool) error {
 // enroll enrolls machine i and marks it as owned by the fleet, because musterd does not check the
 // hardware health of a machine that was only imported.
 func (h *hall) enroll(ctx context.Context, i int, uuid, serial string) error {
-	issued, err := h.admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{})
-	if err != nil {
-		return err
-	}
-	t, err := enrolltoken.Decode(issued.Token)
-	if err != nil {
-		return err
-	}
-	if _, err := h.admin.WithToken("").Enroll(ctx, api.EnrollRequest{
-		TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: fmt.Sprintf("%032x", i),
+	_, _, err := h.musterd.Enroll(ctx, api.EnrollRequest{
 		ServerUUID: uuid, Hostname: fmt.Sprintf("m%04d", i),
 		Sysinfo: fmt.Appendf(nil, `{"UUID":%q,"Serial Number":%q}`, uuid, serial),
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
-	_, err = h.admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{uuid}, Ownership: api.FleetOwned})
+	_, err = h.musterd.Admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{uuid}, Ownership: api.FleetOwned})
 	return err
 }
 
@@ -129,7 +119,7 @@ func (h *hall) add(ctx context.Context, i int) error {
 	r.Address, r.Fingerprint, m.stop = m.bmc.Listen()
 	m.request = r
 	h.machines = append(h.machines, m)
-	_, err := h.admin.ConfirmBMC(ctx, m.id, r)
+	_, err := h.musterd.Admin.ConfirmBMC(ctx, m.id, r)
 	return err
 }
 
@@ -158,7 +148,7 @@ func (h *hall) powerOff(ctx context.Context, includeHanging bool) (time.Duration
 	if err := h.startHealthChecks(ctx, includeHanging); err != nil {
 		return 0, err
 	}
-	if _, err := h.admin.RequestPower(ctx, request); err != nil {
+	if _, err := h.musterd.Admin.RequestPower(ctx, request); err != nil {
 		return 0, err
 	}
 	// Watch the simulated power switches first, because asking musterd would add to its load.
@@ -199,7 +189,7 @@ func (h *hall) awaitOperations(ctx context.Context, selected func(id string) boo
 	for {
 		var all []api.MachinePower
 		for filter := (api.PowerFilter{}); ; {
-			page, err := h.admin.PowerStates(ctx, filter)
+			page, err := h.musterd.Admin.PowerStates(ctx, filter)
 			if err != nil {
 				return nil, err
 			}

@@ -64,7 +64,7 @@ func run(ctx context.Context, musterd string, bmcs, rounds int) (pairs []pair, _
 		return nil, err
 	}
 	defer m.Close()
-	h := &hall{admin: m.Admin}
+	h := &hall{musterd: m}
 	defer h.close()
 	if err := h.build(ctx, bmcs); err != nil {
 		return nil, err
