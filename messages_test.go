@@ -22,7 +22,6 @@ import (
 // A program has one such function. The key of a method includes its receiver.
 var outputReaders = map[string]string{
 	"api/resource.ReadError":                                  "go-yaml",
-	"bench/control.simulatedHost.Log":                         "muster-host", // the benchmark counts its log
 	"cmd/musterd.hideConnectionString":                        "cobra",
 	"internal/control/bmc.handshakeError":                     "crypto/tls",
 	"internal/control/db.classifyConnError":                   "pgx",
