@@ -93,7 +93,8 @@ func (c *Client) sendVerdicts() (stop func()) {
 	if !c.isCertified || len(c.documents.health) == 0 {
 		return func() {}
 	}
-	return c.config.Clock.Go(c.ctx, func(ctx context.Context) {
+	c.isSendingVerdicts = true
+	stopSending := c.config.Clock.Go(c.ctx, func(ctx context.Context) {
 		for c.config.Clock.Sleep(ctx, busyHealthInterval) == nil {
 			// stop waits for this request instead of canceling it. A canceled request could still arrive,
 			// and overwrite the health that is reported after the apply.
@@ -102,4 +103,8 @@ func (c *Client) sendVerdicts() (stop func()) {
 			cancel()
 		}
 	})
+	return func() {
+		stopSending()
+		c.isSendingVerdicts = false
+	}
 }

@@ -64,6 +64,8 @@ type Client struct {
 	uploads   uploads
 	documents documents
 	polls     pollState
+
+	isSendingVerdicts bool // uploads run concurrently with an apply; see sendVerdicts
 }
 
 // New returns a client that works until ctx ends. It reads the node's credentials, and does not connect.

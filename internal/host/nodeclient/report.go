@@ -71,7 +71,7 @@ func (c *Client) upload(kind api.Document, digest string, send func() error) err
 		c.noteResult(err)
 		c.uploads.doubt()
 		// The main loop does not get as far as polling, and some subsystems must pause while it cannot.
-		failed := c.newPoll(api.LinkPoll{})
+		failed := c.newPoll(api.LinkPoll{Busy: c.isSendingVerdicts})
 		failed.Err = err
 		c.afterPoll(c.ctx, &failed)
 	}

@@ -15,7 +15,8 @@ import (
 )
 
 // A Subsystem is a part of the agent that works beside the main loop. Embed NoHooks to implement only some
-// of the methods. BeforePoll and AfterPoll are also called concurrently with an apply, for its keepalives.
+// of the methods. BeforePoll and AfterPoll are also called concurrently with an apply, for its keepalives and
+// failed uploads. p.Request.Busy is then set.
 type Subsystem interface {
 	// Declare passes on a declaration that was loaded from the store, or is about to be applied. d may be nil.
 	Declare(d *resource.Declaration)
