@@ -418,7 +418,6 @@ func TestNodesApplyDeclarations(t *testing.T) {
 			m.hw.Disks = append(m.hw.Disks, spare)
 			m.mu.Unlock()
 		}
-		const rotatedMessage = "rotated the key pair, certificate and agent key"
 		if _, err := c.SendCommand(t.Context(), nodes[0].ID, api.CommandRekey); err != nil {
 			t.Fatal(err)
 		}

@@ -140,6 +140,9 @@ func (in *installation) approve(uuid string, q api.SetupRequest) {
 
 const joinedMessage = "a node of the fleet"
 
+// rotatedMessage is part of the event that a node emits once its new key is in use.
+const rotatedMessage = "rotated the key pair, certificate and agent key"
+
 // checkEnrolled checks that registrations, nodes and boot records all show n enrolled
 // machines.
 func (in *installation) checkEnrolled(n int) {
