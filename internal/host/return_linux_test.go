@@ -155,7 +155,9 @@ func (p *countingPlane) expect(when string, requests map[string]int, writes int)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if got := strings.Count(strings.Join(p.statements, " "), "committed"); got != writes {
+	all := strings.Join(p.statements, " ")
+	readinessChecks := strings.Count(all, "audit/touch") // a scrape of the metrics tests that the database is writable
+	if got := strings.Count(all, "committed") - readinessChecks; got != writes {
 		p.Errorf("%s: %d writes, want %d: %q", when, got, writes, p.statements)
 	}
 }
@@ -293,7 +295,7 @@ func TestExpungedMachineAsksBeforeItChangesAnything(t *testing.T) {
 	h := newReturningHost(t)
 	p := h.plane
 	request := api.ExpungeRequest{Confirm: machine, Reason: "stolen"}
-	if _, err := p.Nodes.SaveExpunge(t.Context(), p.Core.Now(), api.SystemCaller, p.node, request); err != nil {
+	if _, err := p.Admin.ExpungeNode(t.Context(), p.node, request); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.Remove(filepath.Join(h.dir, "motd")); err != nil {
@@ -377,11 +379,12 @@ func TestReturnAfterReboot(t *testing.T) {
 	if documents != 2 {
 		t.Errorf("%d documents are of the new boot, want the services and the software", documents)
 	}
-	n, err := p.Admin.Node(t.Context(), p.node)
-	if err != nil {
+	var bootID string
+	var restartedAt int64
+	if err := p.Core.DB.ReadPool().QueryRow(`SELECT boot_id, restarted_at FROM node_links`).Scan(&bootID, &restartedAt); err != nil {
 		t.Fatal(err)
 	}
-	if n.Link.BootID != "second" || n.Link.RestartedAt.Before(rebootedAt) {
-		t.Errorf("the reboot is not recorded: %+v", n.Link)
+	if bootID != "second" || restartedAt < rebootedAt.UnixMicro() {
+		t.Errorf("the boot %q is recorded at %v, and began at %v", bootID, time.UnixMicro(restartedAt), rebootedAt)
 	}
 }

@@ -218,11 +218,18 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 	if err := t.PutDisks(m, next, seq); err != nil {
 		return err
 	}
+	nodeChanged := old.NodePolicy != next.NodePolicy || old.NodeState != next.NodeState
+	sameRegistration := old.Registration == next.Registration && old.Credential == next.Credential
+	// Repeating the agent's last refresh has no effect on a node that has entered service or was drained.
+	if nodeChanged && sameRegistration && next.NodeState != api.NodeInitializing {
+		if _, err := t.Exec(keepRefreshQuery, m.UUID, m.Registration.Seq, seq); err != nil {
+			return err
+		}
+	}
 	prev := m.StoredState
 	if err := t.saveRegistration(m, next, seq); err != nil {
 		return err
 	}
-	nodeChanged := old.NodePolicy != next.NodePolicy || old.NodeState != next.NodeState
 	if nodeChanged || old.Registration != next.Registration || old.Tombstone != next.Tombstone {
 		if err := t.SyncMachineErasure(m, old); err != nil {
 			return err

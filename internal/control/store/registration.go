@@ -43,6 +43,7 @@ WHERE server_uuid = $1 AND rev = $52 AND state = $53`)
 	dropRegistrationQuery = db.Define("registrations/drop", `DELETE FROM registrations WHERE server_uuid = $1 AND rev = $2 AND state = $3`)
 
 	SysinfoQuery          = db.Define("sysinfos/get", `SELECT document FROM sysinfos WHERE server_uuid = $1`)
+	keepRefreshQuery      = db.Define("sysinfos/keep-refresh", `UPDATE sysinfos SET refresh_seq = $3 WHERE server_uuid = $1 AND refresh_seq = $2`)
 	dropSysinfoQuery      = db.Define("sysinfos/drop", `DELETE FROM sysinfos WHERE server_uuid = $1`)
 	dropTicketsQuery      = db.Define("tickets/drop", `DELETE FROM ticket_keys WHERE server_uuid = $1`)
 	allRegistrationsQuery = db.Define("views/registrations", `SELECT `+registrationColumns+` FROM registrations ORDER BY server_uuid`)

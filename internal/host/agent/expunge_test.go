@@ -4,6 +4,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -158,6 +159,22 @@ func TestActivePlacementWithholdsConfirmation(t *testing.T) {
 		m.resources[ref] = resource.State{"enabled": "no", "running": "no"}
 		if n.stopWork(); !n.stop.needsConfirmation() { // the other service belongs to no placement
 			t.Errorf("the stop is not confirmed after %s stopped", ref)
+		}
+	}
+}
+
+// A machine that has nothing to start or change leaves the question to its first poll.
+func TestExpungedMachineAsksOnlyBeforeAChange(t *testing.T) {
+	for isAsDeclared, want := range map[bool]string{
+		false: "0s apply nothing cut_off",
+		true:  "0s apply 1 start; 0s apply nothing cut_off",
+	} {
+		l := newFakeLink(failingWith(errExpunged))
+		l.saved, l.credentialErr, l.isAsDeclared = stateWith(newDeclaration(1, "")), errExpunged, isAsDeclared
+		l.ends = l.now.Up + time.Minute
+		_ = runAgent(l)
+		if got := strings.Join(l.log, "; "); got != want {
+			t.Errorf("as declared: %v: got %s, want %s", isAsDeclared, got, want)
 		}
 	}
 }
