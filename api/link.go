@@ -94,7 +94,7 @@ var (
 	OpLinkNext = &Operation{
 		Route: "POST /v1/link/next", Actions: []Action{ActLink},
 		ID: "link-next", Summary: "Wait for a new declaration or command",
-		LongPoll: true, Lenient: true, Custom: true, Limits: Limits{Body: MediumBodyLimit, Stores: storesNewest},
+		LongPoll: true, Lenient: true, Custom: true, Limits: Limits{Body: MediumBodyLimit, Values: pollValues, Stores: storesNewest},
 	}
 	// Limits.Objects of OpLinkReport is so high that a real agent's report would exceed
 	// Limits.Values first.

@@ -35,6 +35,7 @@ const (
 // Values of Limits.Values. Decoded JSON can take a hundred times its size in memory.
 const (
 	DefaultValueLimit = 50_000
+	pollValues        = 2_000 // a poll with more would hold a slot for decoding while it waits
 	hardwareValues    = 100_000
 	mirrorValues      = 400_000 // twenty for each resource of the largest declaration
 )

@@ -61,10 +61,14 @@ func TestEveryExposedRouteHasLimits(t *testing.T) {
 			t.Errorf("%s: a route must have a body limit exactly if it takes a body, which must be JSON", o.ID)
 		case exposedTo(o) == "anyone" && l.Body > ratelimit.HugeBody, l.Body > ratelimit.HugeBodyShare:
 			t.Errorf("%s: no budget covers a body of %d bytes", o.ID, l.Body)
-		case l.Body > api.SmallBodyLimit && o.LongPoll:
+		case o.LongPoll && l.Body > api.SmallBodyLimit && mayNeedDecodingSlot(httpapi.LimitsForTest(o)):
 			t.Errorf("%s: a long poll would hold a decoding slot", o.ID)
 		}
 	}
+}
+
+func mayNeedDecodingSlot(l api.Limits) bool {
+	return l.Body > ratelimit.LargeBody || l.Values > ratelimit.LargeValues
 }
 
 func countValues(v any) int {

@@ -78,8 +78,11 @@ func (c *Client) upload(kind api.Document, digest string, send func() error) err
 	return err
 }
 
-// maxHealthInPoll is the size in bytes of the largest health report that fits in a poll.
-const maxHealthInPoll = api.MediumBodyLimit / 4
+// These keep a poll within the limits of api.OpLinkNext. A document that exceeds them is uploaded instead.
+const (
+	maxHealthInPoll   = 8 << 10 // bytes
+	maxServicesInPoll = 500
+)
 
 // describeSkipped returns the value of api.LinkPoll.Skipped.
 func (c *Client) describeSkipped() *api.SkippedUploads {
@@ -89,7 +92,7 @@ func (c *Client) describeSkipped() *api.SkippedUploads {
 	}
 	skipped := &api.SkippedUploads{Digests: digests, Starting: c.config.Contact.IsReturning()}
 	mayBeRenewal := func(kind api.Document) bool { return digests[kind] != "" && !c.uploads.of(kind).wasSent }
-	if mayBeRenewal(api.ServicesDocument) {
+	if mayBeRenewal(api.ServicesDocument) && len(c.documents.services.Running) <= maxServicesInPoll {
 		for _, service := range c.documents.services.Running {
 			skipped.ServicesStartedAt = append(skipped.ServicesStartedAt, service.StartedAt)
 		}
