@@ -116,6 +116,6 @@ type ControlPlane interface {
 	Describe() error
 	// Next long-polls for a newer declaration, for changes to the DNS zone or the overlay's peer list, and
 	// for commands. The caller fills in the fields CurrentGeneration, Shared and Probed of p, and Next fills
-	// in the rest.
+	// in the rest. It returns ErrInterrupted if a local event ends the poll.
 	Next(p api.LinkPoll) (api.LinkResponse, error)
 }

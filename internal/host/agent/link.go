@@ -46,6 +46,10 @@ var ErrReplaced = errors.New("this machine was re-enrolled")
 // to revert a declaration that was not confirmed.
 var ErrLost = errors.New("the ledger of managed resources is lost; nothing will be applied until it is recovered from the control plane")
 
+// ErrInterrupted means that a local event has ended a poll. That is no failure, but neither does it show that
+// the control plane is reachable, or accepts the node's credential.
+var ErrInterrupted = errors.New("the poll was interrupted")
+
 // ErrUpdated means that another agent version was installed and should be started in
 // place of this one.
 var ErrUpdated = errors.New("another version of muster-host was installed; exiting so that it can start")

@@ -22,6 +22,10 @@ func (n *node) poll() error {
 		n.markLedgerLost()
 		return nil
 	}
+	if errors.Is(err, ErrInterrupted) {
+		n.pollAt = n.Clock.Moment().Up + withJitter(minHeartbeat, n.Clock.Rand())
+		return nil
+	}
 	if err != nil {
 		return n.handleFailure(err, n.Clock.Moment().Up-began)
 	}

@@ -57,6 +57,14 @@ func TestRun(t *testing.T) {
 		{name: "cut off", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) }, plane: failingWith(errExpunged), ends: 11 * time.Minute,
 			want: "0s apply 1 start; 0s apply nothing cut_off; 10m0s apply nothing cut_off"},
 		{name: "cut off, and started again", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")); l.saved.CutOff = "expunged" }, plane: failingWith(errUnreachable), ends: time.Minute, want: "0s apply nothing cut_off"},
+		{name: "cut off, and its polls are interrupted", ends: time.Minute, want: "0s apply nothing cut_off",
+			setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")); l.saved.CutOff = "expunged" },
+			plane: func(_ *fakeLink, call string, _ int64) (a api.LinkResponse, err error) {
+				if call == "next" {
+					err = ErrInterrupted
+				}
+				return a, err
+			}},
 		{name: "tombstone for another node", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) }, plane: failingWith(&api.Problem{Code: api.CodeGone, Type: api.TypeExpunged}), ends: 11 * time.Minute,
 			want: "0s apply 1 start; 1s certify anew=true rekey=false; 7m31s certify anew=true rekey=false; 10m0s apply 1 timer"},
 		{name: "410 from a proxy, without a tombstone", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) }, plane: failingWith(api.Problemf(api.CodeGone, "")), ends: 11 * time.Minute,

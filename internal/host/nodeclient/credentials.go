@@ -41,6 +41,10 @@ type credentials struct {
 	identity       credential.Identity
 	renewalOverdue bool // renewing the certificate has failed, and that was logged
 
+	// clockIsAhead is set if the certificate seemed due for renewal when it arrived, at the uptime receivedAt.
+	clockIsAhead bool
+	receivedAt   time.Duration
+
 	keyClient   *client.Client // authenticates with the agent key
 	certClient  *client.Client // authenticates with the certificate; nil while disconnected
 	isCertified bool           // Certify has succeeded since certClient was created
@@ -92,7 +96,7 @@ func (c *Client) Certify(forceRenew, forceRekey bool) error {
 }
 
 func (c *Client) certify(forceRenew, forceRekey bool) error {
-	now := c.config.Clock.Moment().Wall
+	now := c.certificateTime()
 	if forceRenew && c.isReplaced() {
 		return agent.ErrReplaced
 	}
@@ -129,6 +133,16 @@ func (c *Client) certify(forceRenew, forceRekey bool) error {
 	}
 	c.renewalOverdue = false
 	return err
+}
+
+// certificateTime returns the time by which to judge the certificate's age. If the machine's clock is far
+// ahead, every certificate would seem old by it, so the age is then measured from the certificate's arrival.
+func (c *Client) certificateTime() time.Time {
+	now := c.config.Clock.Moment()
+	if !c.clockIsAhead {
+		return now.Wall
+	}
+	return c.identity.Certificate.NotBefore.Add(now.Up - c.receivedAt).In(now.Wall.Location())
 }
 
 // renewCertificate gets and installs a new certificate for the current key pair.
@@ -184,6 +198,8 @@ func (c *Client) installCertificate(next credential.Identity, issued api.Certifi
 	}
 	c.disconnect()
 	c.identity = next
+	now := c.config.Clock.Moment()
+	c.clockIsAhead, c.receivedAt = !next.Fresh(now.Wall), now.Up
 	return nil
 }
 

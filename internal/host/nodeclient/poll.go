@@ -23,8 +23,8 @@ type pollState struct {
 	sentDigests   map[string]string // the digests of the node's declaration, as last sent
 }
 
-// Next implements agent.ControlPlane. It returns early on a local event. It checks for a new credential
-// only after the response, so that an idle agent stays asleep.
+// Next implements agent.ControlPlane. It checks for a new credential only after the response, so that an
+// idle agent stays asleep.
 func (c *Client) Next(request api.LinkPoll) (api.LinkResponse, error) {
 	request.Missed = !c.polls.lastWasAnswered
 	request.Skipped = c.describeSkipped()
@@ -37,7 +37,7 @@ func (c *Client) Next(request api.LinkPoll) (api.LinkResponse, error) {
 	}
 	c.polls.lastWasAnswered = false
 	if p.Err != nil && wasWoken && c.ctx.Err() == nil {
-		return api.LinkResponse{NextSeconds: 1}, nil // canceling the poll for a local event is not a failure
+		return api.LinkResponse{}, agent.ErrInterrupted
 	}
 
 	c.noteResult(p.Err)

@@ -250,9 +250,10 @@ func (p *controlPlane) park(q *exchange) {
 	c.suspendTimers()
 
 	// To keep the number of simulation events down, a poll times out only if the agent has a reason to act
-	// afterward: it must retry something, its periodic apply would change something, or its certificate is old.
+	// afterward: it has yet to learn that it is connected, it must retry something, its periodic apply would
+	// change something, or its certificate is old.
 	switch {
-	case q.hasRepeats(), q.request.Shared.Error != "":
+	case q.request.Missed, q.hasRepeats(), q.request.Shared.Error != "":
 		p.scheduleExpiry(q)
 	case !m.isConverged():
 		p.w.scheduleAfter(p.w.randomDuration(10*time.Minute, 12*time.Minute), func() { p.timeOutPoll(q) })
