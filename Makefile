@@ -18,7 +18,7 @@ DIR     ?= muster-dev
 # packages_with gives the packages whose tests match a regular expression.
 packages_with = $(sort $(dir $(addprefix ./,$(shell git grep --untracked -lE '$(1)' -- '*_test.go'))))
 
-.PHONY: run build test test-extended check race test-full test-parts cluster site upgrade firmware soak sim lab generate screenshots packages deb package bench bench-host bench-control bench-storm bench-power bench-migrate bench-image bench-plan bench-compare sizes
+.PHONY: run build test test-extended check race test-full test-parts cluster site upgrade firmware soak sim lab generate screenshots packages deb package benchmarks bench bench-host bench-control bench-storm bench-power bench-migrate bench-image bench-plan bench-compare sizes
 
 run: build ## start a simulated demo fleet, or N new machines; no root needed (N=12 DEV=--auto DIR=big)
 	bin/muster dev $(if $(N),--machines $(N),--demo) --dir $(DIR) $(DEV)
@@ -103,6 +103,9 @@ package: ## build deb, rpm and Arch packages and tarballs for amd64 and arm64, t
 
 packages: ## install QEMU, firmware and the other programs of the lab and of CI
 	scripts/packages --system
+
+benchmarks: ## run the benchmarks of docs/contributing/benchmarks.md and write its tables; takes two hours and needs root (BASELINE=git revision, PART='plan storm')
+	scripts/benchmarks '$(BASELINE)' $(PART)
 
 bench: ## compare the booter with Kea, coredhcp, dnsmasq, atftpd and nginx; needs root (BENCH='-rounds 3')
 	scripts/bench-netboot $(BENCH)

@@ -76,12 +76,10 @@ func run(ctx context.Context, machines, rounds int) error {
 		results = append(results, r)
 		fmt.Printf("%8d  %16.1f  %16.1f  %22d\n", size, r.first*1e6, r.later*1e6, r.stored)
 	}
-	first, later := results[1].first/results[0].first, results[1].later/results[0].later
-	fmt.Printf("   ratio  %16.2f  %16.2f\n", first, later)
-	if max(first, later) > goal {
-		return fmt.Errorf("a ratio is above the goal of %g", goal)
-	}
-	return nil
+	var goals measure.Goals
+	goals.Add(results[1].first/results[0].first, goal, "Comparing %d machines: CPU per machine / that of %d", machines, machines/10)
+	goals.Add(results[1].later/results[0].later, goal, "The same, repeated")
+	return goals.Judge(os.Stdout)
 }
 
 // enroll enrolls simulated machine number n. Two in every hundred machines differ from the rest.

@@ -4,10 +4,10 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -56,27 +56,70 @@ func TestSmallFleet(t *testing.T) {
 	}
 }
 
+// baselineOutput is the output of two runs that were stopped early. The second has a column of requests.
+const baselineOutput = `1000 hosts, one musterd, SQLite
+phase                time s    CPU s      peak declared  applied  per node   audit    growth   operator: median, slowest
+idle                   60.0     2.00  491.0 MB        0        0    1.5 kB       0  159.7 kB   4ms, 33ms
+  21 of 100 replicas have version 2
+rollout               527.6    40.00  519.8 MB        0        0   50.0 kB     290  -16.4 kB   7ms, 3.03s; slowest host call 10.405s
+10000 hosts, one musterd, SQLite
+idle                  120.0    48.00 1672.0 MB        0        0     0.00    1.5 kB       0    1.2 MB   4ms, 33ms
+`
+
 func TestGoalsCompareRuns(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "results.json")
+	const s = time.Second
+	file, baselineFile := filepath.Join(t.TempDir(), "results.json"), filepath.Join(t.TempDir(), "baseline")
 	var all []result
-	for _, r := range []struct{ hosts, replicas, seconds int }{{1000, 0, 99}, {10000, 0, 120}, {1000, 0, 10}, {10000, 1, 100}, {10000, 3, 160}} {
+	for _, r := range []result{
+		{Hosts: 1000, Phases: map[string]cost{rolloutPhase: {CPU: 99 * s}}}, // replaced by the next run of this size
+		{Hosts: 10000, Floors: floors{TLS: 10 * s, PeakMemory: 500, Answer: s / 2}, Phases: map[string]cost{
+			idlePhase:  {Time: 60 * s, CPU: 6 * s, PeakMemory: 1400},
+			failPhase:  {Time: 10 * s, CPU: 2 * s, AuditEntries: 3},
+			joinPhase:  {Time: 30 * s, CPU: 5 * s, AuditEntries: 16},
+			killPhase:  {Requests: 1},
+			powerPhase: {CPU: 20 * s, Requests: 1.5},
+		}},
+		{Hosts: 1000, Phases: map[string]cost{
+			failPhase:    {Declarations: 1, MostBytes: 900, AuditEntries: 2},
+			joinPhase:    {Applies: 2, MostBytes: 1000, AuditEntries: 16},
+			rolloutPhase: {CPU: 10 * s, MeanBytes: 30_000},
+		}},
+		{Hosts: 5000, Replicas: 1, Phases: map[string]cost{idlePhase: {CPU: s}, deployPhase: {CPU: 10 * s}, rolloutPhase: {CPU: 10 * s}}},
+		{Hosts: 5000, Replicas: 3, Phases: map[string]cost{idlePhase: {CPU: 3 * s}, deployPhase: {CPU: 16 * s}, rolloutPhase: {CPU: 11 * s}}},
+	} {
 		var err error
-		c := cost{CPU: time.Duration(r.seconds) * time.Second}
-		if all, err = addResult(file, result{Hosts: r.hosts, Replicas: r.replicas, Phases: map[string]cost{rolloutPhase: c}}); err != nil {
+		if all, err = addResult(file, r); err != nil {
 			t.Fatal(err)
 		}
 	}
-	var out strings.Builder
-	if err := printGoals(&out, all); err != nil {
+	if err := os.WriteFile(baselineFile, []byte(baselineOutput), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{
-		`rollout, 10000 nodes +CPU time per node / that with 1000 nodes +1.2 +1.5 +met`,
-		`rollout, 10000 nodes +CPU time of 3 replicas / that of 1 +1.6 +1.5 +MISSED`,
-	} {
-		if !regexp.MustCompile(want).MatchString(out.String()) {
-			t.Errorf("no line matches %q:\n%s", want, &out)
-		}
+	baseline, err := loadBaseline(baselineFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got strings.Builder
+	for _, g := range goalsOf(all, baseline) {
+		fmt.Fprintf(&got, "%s = %.3g of %g\n", g.What, g.Measured, g.Limit)
+	}
+	want := `A replica fails or a node joins, among 1,000: declarations to others = 1 of 0
+The same: applies on others = 2 of 0
+The same: most kB to another node = 1 of 2
+The same: additional audit entries among 10,000 = 1 of 0
+A replica fails among 10,000: CPU beyond idle, in answer floors = 2 of 3
+A node joins among 10,000: CPU beyond idle, in answer floors = 4 of 3
+10,000 idle: CPU / baseline's = 0.25 of 0.5
+The control plane restarts under 10,000: requests per node = 1 of 1
+10,000 return after a power loss: requests per node = 1.5 of 1
+The same: CPU, in TLS floors = 2 of 2.5
+Peak memory with 10,000, in TLS floors = 2.8 of 3
+Rollout on 1,000: CPU / baseline's = 0.25 of 0.5
+The same: bytes per node / baseline's = 0.6 of 0.5
+Three replicas, 5,000 nodes: CPU / one's, in the worst phase with work (deploy) = 1.6 of 1.5
+`
+	if got.String() != want {
+		t.Errorf("got\n%s\nwant\n%s", &got, want)
 	}
 }
 

@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -227,6 +228,25 @@ func (f *fleet) connectAll() error {
 	now := time.Now()
 	startAgents(f.hosts)
 	return f.waitForReturn(now)
+}
+
+// applyAgain brings each agent's periodic apply forward. Until that apply, musterd holds a report that lists
+// the node's last changes. The node's next report differs from it, so the node is not yet at rest.
+func (f *fleet) applyAgain() error {
+	start := time.Now()
+	for hosts := range slices.Chunk(f.hosts, maxTurns) {
+		woken := time.Now().UnixNano()
+		for _, h := range hosts {
+			h.isApplyDue.Store(true)
+			h.waker.Wake()
+		}
+		isBusy := func(h *simulatedHost) bool { return h.isApplyDue.Load() || h.meter.lastPoll.Load() < woken }
+		isDone := func() bool { return !slices.ContainsFunc(hosts, isBusy) }
+		if err := f.waitUntil("the hosts have applied", 100*time.Millisecond, isDone); err != nil {
+			return err
+		}
+	}
+	return f.waitForReturn(start)
 }
 
 // crashAndRestart kills every replica, calls duringOutage, restarts them, and waits until

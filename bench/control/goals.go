@@ -3,159 +3,120 @@
 package main
 
 import (
-	"cmp"
-	"encoding/json"
-	"errors"
-	"fmt"
-	"io"
-	"io/fs"
-	"maps"
-	"os"
+	"math"
 	"slices"
-	"text/tabwriter"
 	"time"
+
+	"muster.internal/bench/measure"
 )
 
-// A result holds the figures of one run.
-type result struct {
-	Hosts    int // not counting the host that joins during the run
-	Replicas int // on PostgreSQL; 0 for SQLite
-	Phases   map[string]cost
-	Floors   floors
+// phasesWithWork lists the phases in which every node, or every replica of the service, has something to
+// do. In the others, the replicas' fixed cost of running their background tasks dominates.
+var phasesWithWork = []string{enrollPhase, connectPhase, deployPhase, rolloutPhase, killPhase, powerPhase}
+
+// ratio returns a/b, or NaN if b is zero, as it is for a phase or a run that is missing.
+func ratio[T ~int64](a, b T) float64 {
+	if b == 0 {
+		return math.NaN()
+	}
+	return float64(a) / float64(b)
 }
 
-// setup describes the size of the fleet and the control plane of a run.
-func (r result) setup() string {
-	if r.Replicas == 0 {
-		return fmt.Sprintf("%d hosts, one musterd, SQLite", r.Hosts)
+// idleCost returns what the fleet costs in the time d while nothing happens.
+func (r result) idleCost(d time.Duration) cost {
+	idle := r.Phases[idlePhase]
+	if idle.Time == 0 {
+		return cost{}
 	}
-	return fmt.Sprintf("%d hosts, %d musterd, PostgreSQL", r.Hosts, r.Replicas)
+	scale := func(cpu time.Duration) time.Duration { return time.Duration(float64(cpu) * ratio(d, idle.Time)) }
+	return cost{Time: d, CPU: scale(idle.CPU), PostgresCPU: scale(idle.PostgresCPU), PeakMemory: idle.PeakMemory}
 }
 
-// baseline is the result of commit 9a89d200, which put the DNS zone and the overlay's peers into
-// every declaration. Its CPU time is comparable only on the machine that
-// docs/contributing/benchmarks.md describes.
-var baseline = result{Hosts: 1000, Phases: map[string]cost{
-	failPhase: {CPU: 41560 * time.Millisecond, Growth: 186_003_456},
-}}
-
-// loadResults reads the results of earlier runs. It returns none if file is "" or does not exist.
-func loadResults(file string) (all []result, err error) {
-	text, err := os.ReadFile(file)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
+// findRun returns the last run with the given setup, or a result without phases.
+func findRun(all []result, hosts, replicas int) result {
+	for _, r := range slices.Backward(all) {
+		if r.Hosts == hosts && r.Replicas == replicas {
+			return r
+		}
 	}
-	if err != nil {
-		return nil, fmt.Errorf("cannot read the results in %s: %w", file, err)
-	}
-	if err := json.Unmarshal(text, &all); err != nil {
-		return nil, fmt.Errorf("cannot read the results in %s: %w", file, err)
-	}
-	return all, nil
+	return result{}
 }
 
-// addResult adds r to the results in file, where it replaces an earlier run with the same setup. If
-// file is "", nothing is saved. addResult returns all results, sorted by the number of hosts and
-// then by the number of replicas. They include r even after an error, so that it can be printed.
-func addResult(file string, r result) ([]result, error) {
-	all, err := loadResults(file)
-	all = append(slices.DeleteFunc(all, func(o result) bool { return o.setup() == r.setup() }), r)
-	slices.SortFunc(all, func(a, b result) int { return cmp.Or(a.Hosts-b.Hosts, a.Replicas-b.Replicas) })
-	if err != nil {
-		return all, err
-	}
-	if file == "" {
-		return all, nil
-	}
-	text, err := json.MarshalIndent(all, "", "\t")
-	if err != nil {
-		return all, err
-	}
-	return all, os.WriteFile(file, text, 0o644)
-}
-
-// A goalTable prints measurements beside their upper limits.
-type goalTable struct{ *tabwriter.Writer }
-
-func (t goalTable) add(work string, r result, what string, measured, limit float64) {
-	verdict := "MISSED"
-	if measured <= limit {
-		verdict = "met"
-	}
-	fmt.Fprintf(t, "%s, %d nodes\t%s\t%.4g\t%g\t%s\n", work, r.Hosts, what, measured, limit, verdict)
-}
-
-func (t goalTable) skip(work, need string) {
-	fmt.Fprintf(t, "%s\tnot measured: it needs %s\t\t\t\n", work, need)
-}
-
-func ratio[T ~int64](a, b T) float64 { return float64(a) / float64(b) }
-
-// printGoals prints whether the results, sorted as by addResult, meet each goal. The goals are meant
-// for runs with 1,000 and 10,000 nodes. Whatever their sizes, the smallest and the largest run on
-// SQLite are used in place of those two runs.
-func printGoals(w io.Writer, all []result) error {
-	t := goalTable{tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)}
-	fmt.Fprint(t, "\nwork\tfigure\tmeasured\tat most\t\n")
+// onSQLite returns the smallest and the largest run on SQLite among results that are sorted as by addResult.
+func onSQLite(all []result) (small, large result) {
 	sqlite := slices.DeleteFunc(slices.Clone(all), func(r result) bool { return r.Replicas > 0 })
-	if len(sqlite) > 0 {
-		small, large := sqlite[0], sqlite[len(sqlite)-1]
-		t.addSmallChange(failPhase, small, large)
-		t.addSmallChange(joinPhase, small, large)
-		t.addWholeFleet(small, large)
+	if len(sqlite) == 0 {
+		return result{}, result{}
 	}
-	t.addReplicas(all)
-	return t.Flush()
+	return sqlite[0], sqlite[len(sqlite)-1]
 }
 
-// addSmallChange adds the goals for the named phase, in which only one node or placement changes.
-func (t goalTable) addSmallChange(name string, small, large result) {
-	c := small.Phases[name]
-	t.add(name, small, "declarations on other nodes", float64(c.Declarations), 0)
-	t.add(name, small, "applies on other nodes", float64(c.Applies), 0)
-	t.add(name, small, "most kB to another node", float64(c.MostBytes)/1e3, 2)
-	if before, found := baseline.Phases[name]; !found || small.Hosts != baseline.Hosts {
-		t.skip(name+", against 9a89d200", "a baseline with as many nodes")
-	} else {
-		t.add(name, small, "CPU time / that of 9a89d200", ratio(c.CPU, before.CPU), 0.1)
-		t.add(name, small, "database growth / that of 9a89d200", ratio(c.Growth, before.Growth), 0.01)
+// goalsOf returns the goals for the results, which are sorted as by addResult. The goals are meant for runs
+// with 1,000 and 10,000 nodes on SQLite, and with 5,000 on PostgreSQL. Whatever their sizes, the smallest and
+// the largest runs are used in place of those. baseline holds the runs of an earlier commit.
+func goalsOf(all, baseline []result) (goals measure.Goals) {
+	if small, large := onSQLite(all); small.Hosts > 0 {
+		addSmallChanges(&goals, small, large)
+		addWholeFleet(&goals, large, findRun(baseline, large.Hosts, 0))
+		is, was := small.Phases[rolloutPhase], findRun(baseline, small.Hosts, 0).Phases[rolloutPhase]
+		goals.Add(ratio(is.CPU, was.CPU), 0.5, "Rollout on %s: CPU / baseline's", formatCount(small.Hosts))
+		goals.Add(ratio(is.MeanBytes, was.MeanBytes), 0.5, "The same: bytes per node / baseline's")
 	}
-	if small.Hosts < large.Hosts {
-		t.add(name, large, fmt.Sprintf("audit entries, against those with %d nodes", small.Hosts),
-			float64(large.Phases[name].AuditEntries), float64(c.AuditEntries))
-	}
-	t.add(name, large, "CPU time / floor for answering every poll", ratio(large.Phases[name].CPU, large.Floors.Answer), 3)
+	addReplicas(&goals, all)
+	return goals
 }
 
-// addWholeFleet adds the goals for the rollout, the power loss and the peak memory.
-func (t goalTable) addWholeFleet(small, large result) {
+// addSmallChanges adds the goals for the two phases in which only one node or placement changes.
+func addSmallChanges(goals *measure.Goals, small, large result) {
+	fail, join := small.Phases[failPhase], small.Phases[joinPhase]
+	goals.Add(float64(fail.Declarations+join.Declarations), 0,
+		"A replica fails or a node joins, among %s: declarations to others", formatCount(small.Hosts))
+	goals.Add(float64(fail.Applies+join.Applies), 0, "The same: applies on others")
+	goals.Add(float64(max(fail.MostBytes, join.MostBytes))/1e3, 2, "The same: most kB to another node")
 	if small.Hosts < large.Hosts {
-		perNode := func(r result) time.Duration { return r.Phases[rolloutPhase].CPU / time.Duration(r.Hosts) }
-		t.add(rolloutPhase, large, fmt.Sprintf("CPU time per node / that with %d nodes", small.Hosts),
-			ratio(perNode(large), perNode(small)), 1.5)
-	} else {
-		t.skip(rolloutPhase, "-results, and runs of two sizes")
+		more := max(large.Phases[failPhase].AuditEntries-fail.AuditEntries, large.Phases[joinPhase].AuditEntries-join.AuditEntries)
+		goals.Add(float64(more), 0, "The same: additional audit entries among %s", formatCount(large.Hosts))
 	}
-	t.add(powerPhase, large, "CPU time / TLS floor", ratio(large.Phases[powerPhase].CPU, large.Floors.TLS), 2.5)
+	// The difference can be negative, because the idle cost varies.
+	beyondIdle := func(c cost) float64 { return ratio(c.CPU-large.idleCost(c.Time).CPU, large.Floors.Answer) }
+	const figure = "among %s: CPU beyond idle, in answer floors"
+	goals.Add(beyondIdle(large.Phases[failPhase]), 3, "A replica fails "+figure, formatCount(large.Hosts))
+	goals.Add(beyondIdle(large.Phases[joinPhase]), 3, "A node joins "+figure, formatCount(large.Hosts))
+}
+
+// addWholeFleet adds the goals for the idle fleet, the restarts and the peak memory.
+func addWholeFleet(goals *measure.Goals, r, baseline result) {
+	hosts := formatCount(r.Hosts)
+	goals.Add(ratio(r.idleCost(time.Minute).CPU, baseline.idleCost(time.Minute).CPU), 0.5, "%s idle: CPU / baseline's", hosts)
+	goals.Add(r.Phases[killPhase].Requests, 1, "The control plane restarts under %s: requests per node", hosts)
+	goals.Add(r.Phases[powerPhase].Requests, 1, "%s return after a power loss: requests per node", hosts)
+	goals.Add(ratio(r.Phases[powerPhase].CPU, r.Floors.TLS), 2.5, "The same: CPU, in TLS floors")
 	var peak int64
-	for _, c := range large.Phases {
+	for _, c := range r.Phases {
 		peak = max(peak, c.PeakMemory)
 	}
-	t.add("all phases", large, "peak memory / TLS floor", ratio(peak, large.Floors.PeakMemory), 3)
+	goals.Add(ratio(peak, r.Floors.PeakMemory), 3, "Peak memory with %s, in TLS floors", hosts)
 }
 
-// addReplicas compares a run with three replicas to a run with one replica and as many hosts. It
-// uses the largest fleet for which both runs exist.
-func (t goalTable) addReplicas(all []result) {
+// addReplicas compares a run with three replicas to a run with one replica and as many hosts, in the worst
+// of the phases with work. It uses the largest fleet for which both runs exist.
+func addReplicas(goals *measure.Goals, all []result) {
+	const limit = 1.5
 	for _, three := range slices.Backward(all) {
-		i := slices.IndexFunc(all, func(r result) bool { return r.Hosts == three.Hosts && r.Replicas == 1 })
-		if three.Replicas != 3 || i < 0 {
+		one := findRun(all, three.Hosts, 1)
+		if three.Replicas != 3 || one.Hosts == 0 {
 			continue
 		}
-		for _, name := range slices.Sorted(maps.Keys(three.Phases)) {
-			t.add(name, three, "CPU time of 3 replicas / that of 1", ratio(three.Phases[name].CPU, all[i].Phases[name].CPU), 1.5)
+		var worst float64
+		var worstPhase string
+		for _, name := range phasesWithWork {
+			if r := ratio(three.Phases[name].CPU, one.Phases[name].CPU); r > worst {
+				worst, worstPhase = r, name
+			}
 		}
+		goals.Add(worst, limit, "Three replicas, %s nodes: CPU / one's, in the worst phase with work (%s)",
+			formatCount(three.Hosts), worstPhase)
 		return
 	}
-	t.skip("three replicas", "-results, and runs with -replicas 1 and 3")
+	goals.Add(math.NaN(), limit, "Three replicas: CPU / one's")
 }

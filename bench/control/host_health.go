@@ -92,7 +92,9 @@ func (h *simulatedHost) Health() (all []api.PlacementHealth, complete bool) {
 	h.meter.endPoll() // the client asks for the health before it uploads anything
 	h.health.mu.Lock()
 	defer h.health.mu.Unlock()
-	h.waker.Take()
+	if !h.isApplyDue.Load() {
+		h.waker.Take()
+	}
 	return h.health.tracker.Health()
 }
 

@@ -8,10 +8,10 @@ import (
 	"os"
 	"slices"
 	"sync/atomic"
-	"text/tabwriter"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/bench/measure"
 )
 
 const packagesPerHost = 600 // typical of a Debian server with a few services
@@ -72,13 +72,11 @@ func measurePackages(ctx context.Context, s settings, numLists int) error {
 		return err
 	}
 	fmt.Printf("%d lists were uploaded; listing the machines takes %v, and the query %v\n", firstLists, listing, query)
-	t := goalTable{tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)}
-	fmt.Fprint(t, "\nwork\tfigure\tmeasured\tat most\t\n")
-	t.add("restart", f.result, "requests per node", f.result.Phases["restart"].Requests, 1)
-	t.add("restart", f.result, "uploads of an unchanged list", float64(restartLists), 0)
-	t.add("daily refresh", f.result, "uploads of an unchanged list", float64(refreshLists), 0)
-	t.add("package query", f.result, "time / that of listing the machines", ratio(query, listing), maxReadRatio)
-	return t.Flush()
+	var goals measure.Goals
+	goals.Add(f.result.Phases["restart"].Requests, 1, "Restart: requests per node")
+	goals.Add(float64(restartLists+refreshLists), 0, "Restart and daily refresh: uploads of an unchanged list")
+	goals.Add(ratio(query, listing), maxReadRatio, "Package query: time / that of listing the machines")
+	return goals.Report(os.Stdout)
 }
 
 // hostSoftware is the software of one host. The host collects the list of its packages only when musterd

@@ -9,6 +9,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -20,6 +21,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/bench/measure"
 	"muster.internal/bench/plane"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -196,11 +198,12 @@ func readProcField(file, name string) (int64, error) {
 }
 
 // checkIdleGoals prints the measurements and checks them against the limits.
-func checkIdleGoals(out io.Writer, usage idleUsage, v *verdict) {
+func checkIdleGoals(out io.Writer, usage idleUsage, all *measure.Goals) {
 	seconds, rest := usage.watched.Seconds(), usage.costs[resting]
 	wakeUps := float64(rest.wakeUps) / seconds
 	fmt.Fprintf(out, "connected and idle for %.0f s: %.1f MB of memory (PSS), %.2f wake-ups and %.3f ms of CPU per second\n",
 		seconds, float64(usage.pss)/1e6, wakeUps, rest.cpu.Seconds()*1e3/seconds)
+	var apart measure.Goals
 	for _, a := range []activity{applying, takingInventory} {
 		c, happened := usage.costs[a]
 		if !happened {
@@ -208,7 +211,9 @@ func checkIdleGoals(out io.Writer, usage idleUsage, v *verdict) {
 			continue
 		}
 		fmt.Fprintf(out, "apart from that, %s: %d wake-ups and %.1f ms of CPU in all\n", a, c.wakeUps, c.cpu.Seconds()*1e3)
+		apart.Add(float64(c.wakeUps), math.Inf(1), "Apart from that, %s: wake-ups in all", a)
 	}
-	v.record(usage.pss <= maxIdleMemory, "connected and idle: %.1f MB, at most %.0f", float64(usage.pss)/1e6, maxIdleMemory/1e6)
-	v.record(wakeUps <= maxWakeUps, "connected and idle: %.2f wake-ups per second, at most %g", wakeUps, maxWakeUps)
+	all.Add(float64(usage.pss)/1e6, maxIdleMemory/1e6, "Connected and idle: MB")
+	all.Add(wakeUps, maxWakeUps, "Idle for %.0f minutes: wake-ups per second", usage.watched.Minutes())
+	*all = append(*all, apart...)
 }

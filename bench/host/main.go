@@ -17,6 +17,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	"muster.internal/bench/measure"
 )
 
 // settings holds the command-line flags.
@@ -87,20 +89,20 @@ func run(s settings) error {
 	fmt.Printf("%d files of about 1 KiB, %d directories, %d installed packages; %d rounds, %d of Puppet; load at the end %s",
 		s.files, s.directories, len(packages), s.rounds, s.puppetRounds, load)
 	printResults(os.Stdout, tools)
-	v := &verdict{out: os.Stdout}
+	var measured measure.Goals
 	program, err := os.Stat(host)
 	if err != nil {
 		return err
 	}
-	checkGoals(v, tools, program.Size())
+	checkGoals(&measured, tools, program.Size())
 	if s.idle > 0 {
 		i, err := measureIdle(s, dir, host)
 		if err != nil {
 			return fmt.Errorf("cannot measure the idle agent: %w", err)
 		}
-		checkIdleGoals(os.Stdout, i, v)
+		checkIdleGoals(os.Stdout, i, &measured)
 	}
-	return v.err()
+	return measured.Judge(os.Stdout)
 }
 
 // A goal limits the ratio of the agent's median CPU time to another tool's.

@@ -3,7 +3,6 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -44,31 +43,9 @@ func formatSpread(values []float64) string {
 	return fmt.Sprintf("%.3f [%.3f–%.3f]", measure.Median(values), slices.Min(values), slices.Max(values))
 }
 
-// A verdict prints whether each goal was met and counts the misses.
-type verdict struct {
-	out    io.Writer
-	missed int
-}
-
-func (v *verdict) record(met bool, format string, args ...any) {
-	word := "met   "
-	if !met {
-		word = "missed"
-		v.missed++
-	}
-	fmt.Fprintf(v.out, "%s  %s\n", word, fmt.Sprintf(format, args...))
-}
-
-func (v *verdict) err() error {
-	if v.missed > 0 {
-		return errors.New("a goal was missed")
-	}
-	return nil
-}
-
 // checkGoals compares the agent with the tools that were measured, and checks the agent's peak
 // memory and the size of its binary, in bytes.
-func checkGoals(v *verdict, tools []*tool, binarySize int64) {
+func checkGoals(all *measure.Goals, tools []*tool, binarySize int64) {
 	findTool := func(name string) *tool {
 		i := slices.IndexFunc(tools, func(t *tool) bool { return t.name == name })
 		if i < 0 {
@@ -83,8 +60,8 @@ func checkGoals(v *verdict, tools []*tool, binarySize int64) {
 			continue
 		}
 		ratio := measure.Median(host.cpu[g.phase]) / measure.Median(peer.cpu[g.phase])
-		v.record(ratio <= g.maxRatio, "%s: CPU %.3f of %s's, at most %g", phaseNames[g.phase], ratio, g.tool, g.maxRatio)
+		all.Add(ratio, g.maxRatio, "Agent, %s: CPU / %s's", phaseNames[g.phase], g.tool)
 	}
-	v.record(host.peak <= maxPeakMemory, "peak memory %.1f MB, at most %.0f", float64(host.peak)/1e6, maxPeakMemory/1e6)
-	v.record(binarySize <= maxBinarySize, "binary size %.1f MiB, at most %d", float64(binarySize)/(1<<20), maxBinarySize>>20)
+	all.Add(float64(host.peak)/1e6, maxPeakMemory/1e6, "Peak memory, MB")
+	all.Add(float64(binarySize)/(1<<20), maxBinarySize>>20, "Program, MiB")
 }

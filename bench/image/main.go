@@ -195,10 +195,11 @@ func run(rounds int, raw string, size int64) error {
 			t.name, measure.Median(t.seconds), slices.Min(t.seconds), slices.Max(t.seconds), measure.Median(t.cpuSeconds))
 	}
 	ratio := measure.Median(tools[0].seconds) / min(measure.Median(tools[1].seconds), measure.Median(tools[2].seconds))
-	fmt.Printf("muster takes %.2f times as long as the faster pipeline (goal: at most %.1f), "+
-		"in %.0f MB of memory (goal: under %.0f)\n", ratio, maxRatio, memory/1e6, maxMemory/1e6)
-	if ratio > maxRatio || memory == 0 || memory >= maxMemory {
-		return errors.New("a goal was missed")
+	if memory == 0 {
+		return errors.New("the writer has not reported its memory")
 	}
-	return nil
+	var goals measure.Goals
+	goals.Add(ratio, maxRatio, "Writing a cloud image: time / that of curl, zstd and dd")
+	goals.Add(memory/1e6, maxMemory/1e6, "Its memory, MB")
+	return goals.Judge(os.Stdout)
 }

@@ -53,8 +53,8 @@ func (b *bench) benchDHCP(ctx context.Context) ([]comparison, error) {
 			return done, failed, took, err
 		}
 	}
-	work := fmt.Sprintf("DHCP: four-message exchange, relayed, %d reservations, %d concurrent", b.records, window)
-	concurrent := newComparison(work, "CPU us")
+	work := fmt.Sprintf("four-message exchange, relayed, %d reservations, %d concurrent", b.records, window)
+	concurrent := newComparison("DHCP", work, "CPU us")
 	if err := b.compare(ctx, concurrent, append([]server{booter}, peers...), ready, exchanges(b.records, 20_000), 1e6); err != nil {
 		return nil, err
 	}
@@ -62,7 +62,7 @@ func (b *bench) benchDHCP(ctx context.Context) ([]comparison, error) {
 	concurrent.addCPUGoal(0.5, "muster", "coredhcp")
 	concurrent.addRateGoal(3, "muster", "kea")
 
-	sequential := newComparison("DHCP: DISCOVER to OFFER, one machine at a time", "CPU us")
+	sequential := newComparison("DHCP", "DISCOVER to OFFER, one machine at a time", "CPU us")
 	single := func(t *serverRun, r *result) (done, failed int, took time.Duration, err error) {
 		l, err := b.newDHCPLoad(b.records)
 		if err != nil {
@@ -104,12 +104,12 @@ func (b *bench) benchScaling(
 		servers = append(servers, s)
 		records[s.name] = n
 	}
-	same = newComparison(fmt.Sprintf("DHCP: the same %d machines, increasing record count", few), "CPU us")
+	same = newComparison(fmt.Sprintf("DHCP, %d machines", few), "increasing record count", "CPU us")
 	if err := b.compare(ctx, same, servers, ready, exchanges(few, count), 1e6); err != nil {
 		return nil, nil, err
 	}
 	same.addCPUGoal(1.2, servers[2].name, servers[0].name)
-	all = newComparison("DHCP: all machines in turn, increasing record count", "CPU us")
+	all = newComparison("DHCP, all machines", "increasing record count", "CPU us")
 	everyMachine := func(t *serverRun, r *result) (int, int, time.Duration, error) {
 		return exchanges(records[t.server.name], count)(t, r)
 	}

@@ -79,7 +79,7 @@ http { access_log off; sendfile on; tcp_nopush on; keepalive_requests 100000;
 	}
 	var all []comparison
 	for _, connections := range []int{16, 256} {
-		cmp := newComparison(fmt.Sprintf("HTTP: repeated 300 MiB downloads, %d connections", connections), "CPU s per GiB")
+		cmp := newComparison(fmt.Sprintf("HTTP, %d connections", connections), "repeated 300 MiB downloads", "CPU s per GiB")
 		err := b.compare(ctx, cmp, servers, ready, func(t *serverRun, r *result) (int, int, time.Duration, error) {
 			each, failed, took, err := b.fetchAll(path(t.server), connections)
 			if err != nil {
@@ -111,7 +111,7 @@ http { access_log off; sendfile on; tcp_nopush on; keepalive_requests 100000;
 		case 256:
 			cmp.addCPUGoal(1.6, "muster", "nginx")
 		}
-		cmp.Goals = append(cmp.Goals, goal{"muster's slowest connection / its median", measure.Median(ours.Slow), 0.25, true})
+		cmp.addGoal(measure.Goal{What: "slowest / median rate", Measured: measure.Median(ours.Slow), Limit: 0.25, IsMinimum: true})
 		all = append(all, *cmp)
 	}
 	return all, nil

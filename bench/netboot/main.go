@@ -19,6 +19,8 @@ import (
 	"os/signal"
 	"strings"
 	"syscall"
+
+	"muster.internal/bench/measure"
 )
 
 // settings holds the command-line flags.
@@ -86,5 +88,9 @@ func run(ctx context.Context, s settings) (err error) {
 		e.SetIndent("", "  ")
 		return e.Encode(all)
 	}
-	return nil
+	var goals measure.Goals
+	for _, c := range all {
+		goals = append(goals, c.Goals...)
+	}
+	return goals.Report(os.Stdout)
 }

@@ -61,17 +61,17 @@ func TestOption(t *testing.T) {
 }
 
 func TestGoals(t *testing.T) {
-	c := newComparison("work", "CPU us")
+	c := newComparison("work", "details", "CPU us")
 	c.resultFor("muster").Values, c.resultFor("muster").Rates = []float64{5, 1, 3}, []float64{100}
 	c.resultFor("kea").Values, c.resultFor("kea").Rates = []float64{10, 20}, []float64{25}
 	c.addCPUGoal(0.2, "muster", "kea")
 	c.addRateGoal(4, "muster", "kea")
 	c.addCPUGoal(1, "muster", "absent")
-	if len(c.Goals) != 2 || c.Goals[0].Ratio != 0.2 || !c.Goals[0].met() || c.Goals[1].Ratio != 4 || !c.Goals[1].met() {
+	if len(c.Goals) != 2 || c.Goals[0].Measured != 0.2 || !c.Goals[0].IsMet() || c.Goals[1].Measured != 4 || !c.Goals[1].IsMet() {
 		t.Errorf("%+v", c.Goals)
 	}
-	c.Goals[0].Ratio, c.Goals[1].Ratio = 0.21, 3.9
-	if c.Goals[0].met() || c.Goals[1].met() {
+	c.Goals[0].Measured, c.Goals[1].Measured = 0.21, 3.9
+	if c.Goals[0].IsMet() || c.Goals[1].IsMet() {
 		t.Errorf("a missed goal is reported as met: %+v", c.Goals)
 	}
 }
@@ -105,7 +105,7 @@ func TestPeerFailureLosesRound(t *testing.T) {
 		{"is not a peer", server{name: "other", args: sleeps}, true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			c := newComparison("work", "CPU s")
+			c := newComparison("work", "details", "CPU s")
 			err := b.compare(t.Context(), c, []server{tt.other, {name: "muster", args: sleeps}},
 				func(s server) bool { return s.args[0] == "sleep" },
 				func(t *serverRun, r *result) (int, int, time.Duration, error) {

@@ -16,7 +16,8 @@ type comparison struct {
 	Work    string             `json:"work"`
 	Unit    string             `json:"unit"` // unit of result.Values
 	Results map[string]*result `json:"results"`
-	Goals   []goal             `json:"goals"`
+	Goals   measure.Goals      `json:"goals"`
+	name    string
 	order   []string
 }
 
@@ -31,23 +32,14 @@ type result struct {
 	P50    []float64 `json:"p50_us,omitempty"`            // median latency of sequential requests
 }
 
-// A goal bounds a ratio of two servers' medians.
-type goal struct {
-	What  string  `json:"what"`
-	Ratio float64 `json:"ratio"`
-	Bound float64 `json:"bound"`
-	Least bool    `json:"at_least"` // Bound is a minimum rather than a maximum
+// newComparison returns a comparison for a workload that has a short name, and details that complete it.
+func newComparison(name, details, unit string) *comparison {
+	return &comparison{name: name, Work: name + ": " + details, Unit: unit, Results: map[string]*result{}}
 }
 
-func (g goal) met() bool {
-	if g.Least {
-		return g.Ratio >= g.Bound
-	}
-	return g.Ratio <= g.Bound
-}
-
-func newComparison(work, unit string) *comparison {
-	return &comparison{Work: work, Unit: unit, Results: map[string]*result{}}
+func (c *comparison) addGoal(g measure.Goal) {
+	g.What = c.name + ": " + g.What
+	c.Goals = append(c.Goals, g)
 }
 
 // resultFor returns a server's result, creating it if necessary.
@@ -70,7 +62,7 @@ func (c *comparison) addCPUGoal(bound float64, server, peer string) {
 	}
 	if len(a.Values) > 0 && len(b.Values) > 0 {
 		ratio := measure.Median(a.Values) / measure.Median(b.Values)
-		c.Goals = append(c.Goals, goal{What: "CPU of " + server + " / " + peer, Ratio: ratio, Bound: bound})
+		c.addGoal(measure.Goal{What: "CPU of " + server + " / " + peer, Measured: ratio, Limit: bound})
 	}
 }
 
@@ -83,7 +75,7 @@ func (c *comparison) addRateGoal(bound float64, server, peer string) {
 	}
 	if len(a.Rates) > 0 && len(b.Rates) > 0 {
 		ratio := measure.Median(a.Rates) / measure.Median(b.Rates)
-		c.Goals = append(c.Goals, goal{What: "rate of " + server + " / " + peer, Ratio: ratio, Bound: bound, Least: true})
+		c.addGoal(measure.Goal{What: "rate of " + server + " / " + peer, Measured: ratio, Limit: bound, IsMinimum: true})
 	}
 }
 
@@ -106,16 +98,6 @@ func (c *comparison) print(w io.Writer) {
 		fmt.Fprintln(t)
 	}
 	t.Flush()
-	for _, g := range c.Goals {
-		relation, verdict := "at most", "met"
-		if g.Least {
-			relation = "at least"
-		}
-		if !g.met() {
-			verdict = "MISSED"
-		}
-		fmt.Fprintf(w, "  %s: %.2f (goal: %s %.2f) %s\n", g.What, g.Ratio, relation, g.Bound, verdict)
-	}
 }
 
 func formatSpread(v []float64) string {

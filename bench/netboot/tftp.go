@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"muster.internal/bench/measure"
 	"muster.internal/internal/proto/tftp"
 )
 
@@ -90,13 +91,13 @@ func (b *bench) benchTFTP(ctx context.Context) ([]comparison, error) {
 		{100, 0, "no window", "dnsmasq"},
 		{500, 16, "window 16", ""},
 	} {
-		cmp := newComparison(fmt.Sprintf("TFTP: 1 MiB, %s, %d clients at once", c.what, c.clients), "CPU ms")
+		cmp := newComparison("TFTP, "+c.what, fmt.Sprintf("1 MiB, %d clients at once", c.clients), "CPU ms")
 		if err := b.compare(ctx, cmp, append([]server{booter}, peers[c.peer]...), ready, loads(c.clients, c.window), 1e3); err != nil {
 			return all, err
 		}
 		switch {
 		case c.clients == 500:
-			cmp.Goals = append(cmp.Goals, goal{"failures of muster", float64(cmp.resultFor("muster").Failed), 0, false})
+			cmp.addGoal(measure.Goal{What: "failures among 500 clients", Measured: float64(cmp.resultFor("muster").Failed)})
 		case c.window == 16:
 			cmp.addCPUGoal(0.4, "muster", "atftpd")
 		case c.window == 4:

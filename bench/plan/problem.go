@@ -3,14 +3,15 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"math"
+	"os"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
+	"muster.internal/bench/measure"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/planner"
 )
@@ -100,34 +101,21 @@ func bareScan(nodes, count int) int {
 // checkGoals prints whether each goal was met. Every goal is a ratio of two times from
 // this run, so that it does not depend on the speed of the machine.
 func checkGoals(all []result) error {
-	const scans = " times the bare scan"
-	missed := 0
-	check := func(measured, limit float64, unit, format string, args ...any) {
-		word := "met   "
-		if measured > limit {
-			word = "missed"
-			missed++
-		}
-		fmt.Printf("%s  %s: %.3f%s, at most %g\n", word, fmt.Sprintf(format, args...), measured, unit, limit)
-	}
+	var goals measure.Goals
 	for _, r := range all {
 		switch r.nodes {
 		case 1000:
-			check(r.first/r.bare, 10, scans, "1,000 placed on 1,000")
+			goals.Add(r.first/r.bare, 10, "Planner places 1,000 replicas: CPU, in bare scans")
 		case 10_000:
-			check(r.first/r.bare, 1, scans, "10,000 placed on 10,000")
-			check(r.none/r.bare, 0.05, scans, "10,000 planned again, nothing changed")
-			check(r.expunged/r.bare, 0.2, scans, "10,000 planned again, one node expunged")
+			goals.Add(r.first/r.bare, 1, "The same with 10,000")
+			goals.Add(r.none/r.bare, 0.05, "It plans those again, unchanged")
+			goals.Add(r.expunged/r.bare, 0.2, "The same after an expunge")
 		}
 	}
 	smallest, largest := all[0], all[len(all)-1]
 	growth := largest.first / smallest.first / (nLogN(largest.nodes) / nLogN(smallest.nodes))
-	check(growth, 1.5, "", "cost growth from %d to %d nodes, relative to n log n", smallest.nodes, largest.nodes)
-	fmt.Println("met     the same input always produced the same blueprint")
-	if missed > 0 {
-		return errors.New("a goal was missed")
-	}
-	return nil
+	goals.Add(growth, 1.5, "Its growth up to %d nodes / n log n", largest.nodes)
+	return goals.Judge(os.Stdout)
 }
 
 func nLogN(n int) float64 { return float64(n) * math.Log2(float64(n)) }

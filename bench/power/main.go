@@ -95,10 +95,7 @@ func judge(w io.Writer, pairs []pair) error {
 		ratios = append(ratios, p.withHanging.Seconds()/p.alone.Seconds())
 		fmt.Fprintf(w, "%5.2f s  %10.2f s  %5.2f\n", p.alone.Seconds(), p.withHanging.Seconds(), ratios[i])
 	}
-	ratio := measure.Median(ratios)
-	fmt.Fprintf(w, "median ratio %.2f, goal at most %.1f\n", ratio, goal)
-	if ratio > goal {
-		return fmt.Errorf("hanging BMCs slow the others by a factor of %.2f", ratio)
-	}
-	return nil
+	var goals measure.Goals
+	goals.Add(measure.Median(ratios), goal, "Powering off while a tenth of the BMCs hang: time / that without")
+	return goals.Judge(w)
 }

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"time"
+
+	"muster.internal/bench/measure"
 )
 
 // maxGrowth limits the servers' CPU time per machine in the large storm, as a multiple of their CPU
@@ -55,17 +57,21 @@ func (r result) check() error {
 // judge prints how much the CPU time per machine grows from each small storm to the corresponding
 // large storm. It returns an error that lists the missed goals.
 func judge(w io.Writer, small, large []result) error {
+	var goals measure.Goals
 	var missed []error
+	failures := 0
 	for i, l := range large {
 		s := small[i]
 		ratio := l.perMachine(l.controlCPU+l.booterCPU) / s.perMachine(s.controlCPU+s.booterCPU)
-		fmt.Fprintf(w, "%s: CPU time per machine is %.2f times that for %d machines (goal: at most %.1f)\n",
-			l.name, ratio, s.machines, maxGrowth)
-		// The test is negated so that NaN, the ratio if no CPU time was measured, also misses the goal.
-		if !(ratio <= maxGrowth) {
+		goals.Add(ratio, maxGrowth, "Boot storm of %d, %s: CPU per machine / that of %d", l.machines, l.name, s.machines)
+		if !goals[i].IsMet() {
 			missed = append(missed, fmt.Errorf("%s: the ratio of %.2f misses the goal", l.name, ratio))
 		}
 		missed = append(missed, s.check(), l.check())
+		for _, r := range []result{s, l} {
+			failures += max(len(r.failures), r.machines-r.finished)
+		}
 	}
-	return errors.Join(missed...)
+	goals.Add(float64(failures), 0, "Failures in those storms")
+	return errors.Join(goals.Report(w), errors.Join(missed...))
 }
