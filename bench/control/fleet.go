@@ -12,6 +12,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/bench/plane"
+	"muster.internal/internal/control/presence"
 	"muster.internal/internal/domain/shared"
 )
 
@@ -269,6 +270,13 @@ func (f *fleet) crashAndRestart(duringOutage func() error) error {
 		return err
 	}
 	if err := f.operator.send(msgUp); err != nil {
+		return err
+	}
+	if err := f.waitForPolls(up); err != nil {
+		return err
+	}
+	// musterd saves the connections in periodic batches, which belong to the cost of the return.
+	if err := f.wait(presence.FlushInterval); err != nil {
 		return err
 	}
 	return f.waitForReturn(up)
