@@ -5,12 +5,14 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/bench/plane"
+	"muster.internal/internal/control/presence"
 	"muster.internal/internal/domain/shared"
 )
 
@@ -229,6 +231,25 @@ func (f *fleet) connectAll() error {
 	return f.waitForReturn(now)
 }
 
+// applyAgain brings each agent's periodic apply forward. Until that apply, musterd holds a report that lists
+// the node's last changes. The node's next report differs from it, so the node is not yet at rest.
+func (f *fleet) applyAgain() error {
+	start := time.Now()
+	for hosts := range slices.Chunk(f.hosts, maxTurns) {
+		woken := time.Now().UnixNano()
+		for _, h := range hosts {
+			h.isApplyDue.Store(true)
+			h.waker.Wake()
+		}
+		isBusy := func(h *simulatedHost) bool { return h.isApplyDue.Load() || h.meter.lastPoll.Load() < woken }
+		isDone := func() bool { return !slices.ContainsFunc(hosts, isBusy) }
+		if err := f.waitUntil("the hosts have applied", 100*time.Millisecond, isDone); err != nil {
+			return err
+		}
+	}
+	return f.waitForReturn(start)
+}
+
 // crashAndRestart kills every replica, calls duringOutage, restarts them, and waits until
 // every host has polled again.
 func (f *fleet) crashAndRestart(duringOutage func() error) error {
@@ -249,6 +270,13 @@ func (f *fleet) crashAndRestart(duringOutage func() error) error {
 		return err
 	}
 	if err := f.operator.send(msgUp); err != nil {
+		return err
+	}
+	if err := f.waitForPolls(up); err != nil {
+		return err
+	}
+	// musterd saves the connections in periodic batches, which belong to the cost of the return.
+	if err := f.wait(presence.FlushInterval); err != nil {
 		return err
 	}
 	return f.waitForReturn(up)
