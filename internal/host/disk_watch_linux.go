@@ -93,18 +93,18 @@ func (w *diskWatcher) start(ctx context.Context, m *hardware.System, wake, onVer
 
 // startScrubber runs the periodic scrubs of the pool and the btrfs data disks in the background, until
 // stop is called.
-func (l *link) startScrubber() (stop func()) {
-	l.scrubber = &storage.Scrubber{
-		Pools:     l.e.linuxMachine().PoolManager,
-		StateDir:  l.dir,
-		DataDisks: l.monitor.btrfsDisks,
+func (n *linuxNode) startScrubber() (stop func()) {
+	n.scrubber = &storage.Scrubber{
+		Pools:     n.e.linuxMachine().PoolManager,
+		StateDir:  n.dir,
+		DataDisks: n.monitor.btrfsDisks,
 		Now:       time.Now,
 		Changed: func() {
-			l.disks.changed.Store(true)
-			l.monitor.updates.Wake()
+			n.disks.changed.Store(true)
+			n.monitor.updates.Wake()
 		},
 	}
-	return runInBackground(l.ctx, l.scrubber.Run)
+	return runInBackground(n.ctx, n.scrubber.Run)
 }
 
 // btrfsDisks returns the mount points of the declared disks that have a btrfs file system.
@@ -121,14 +121,14 @@ func (m *monitor) btrfsDisks() (paths []string) {
 
 // describeScrubs adds the scrub status of the data disks to a profile. It also remembers the error
 // counters of those disks and of the pool, which are reported with the disks' health.
-func (l *link) describeScrubs(profile *inventory.Profile) {
-	l.disks.fileSystems = nil
+func (n *linuxNode) describeScrubs(profile *inventory.Profile) {
+	n.disks.fileSystems = nil
 	if profile.Pool != nil {
-		l.disks.fileSystems = append(l.disks.fileSystems, profile.Pool)
+		n.disks.fileSystems = append(n.disks.fileSystems, profile.Pool)
 	}
 	profile.DiskScrubs = map[string]api.Scrub{}
-	for mountPoint, status := range l.scrubber.DataDiskStatus() {
-		l.disks.fileSystems = append(l.disks.fileSystems, status)
+	for mountPoint, status := range n.scrubber.DataDiskStatus() {
+		n.disks.fileSystems = append(n.disks.fileSystems, status)
 		profile.DiskScrubs[mountPoint] = status.Scrub
 	}
 }

@@ -16,15 +16,15 @@ import (
 const inventoryWait = 30 * time.Second
 
 // An erasingMachine implements erasejob.Machine on a running node. Its methods run concurrently with the
-// agent's main loop, so they use only those fields of l that never change.
-type erasingMachine struct{ l *link }
+// agent's main loop, so they use only those fields of the node that never change.
+type erasingMachine struct{ node *linuxNode }
 
-func (m erasingMachine) Disks() ([]api.Disk, error)     { return m.l.e.linuxMachine().ScanDisks() }
-func (m erasingMachine) Pool() (*inventory.Pool, error) { return m.l.e.linuxMachine().Pool() }
-func (m erasingMachine) Log(text string)                { m.l.e.logf("%s", text) }
+func (m erasingMachine) Disks() ([]api.Disk, error)     { return m.node.e.linuxMachine().ScanDisks() }
+func (m erasingMachine) Pool() (*inventory.Pool, error) { return m.node.e.linuxMachine().Pool() }
+func (m erasingMachine) Log(text string)                { m.node.e.logf("%s", text) }
 
 func (m erasingMachine) Erase(ctx context.Context, req api.ErasureRequest, progress func(api.ErasureProgress)) (api.ErasureResult, error) {
-	dir := filepath.Join(m.l.dir, "erasures")
+	dir := filepath.Join(m.node.dir, "erasures")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return api.ErasureResult{}, err
 	}
@@ -38,11 +38,11 @@ func (m erasingMachine) SendInventory(ctx context.Context) {
 	defer cancel()
 	sent := make(chan struct{})
 	select {
-	case m.l.inventoryRequests <- sent:
+	case m.node.inventoryRequests <- sent:
 	case <-ctx.Done():
 		return
 	}
-	m.l.monitor.updates.Wake() // interrupts the main loop's long poll
+	m.node.monitor.updates.Wake() // interrupts the main loop's long poll
 	select {
 	case <-sent:
 	case <-ctx.Done():

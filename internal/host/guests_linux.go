@@ -18,18 +18,18 @@ import (
 // startGuests starts the service that migrates the node's virtual machines, and runs it until stop is
 // called. It works concurrently with the main loop, so handing over a guest needs neither an apply nor the
 // control plane.
-func (l *link) startGuests() (stop func()) {
-	guests := driver.NewGuestHost(l.dir)
-	l.e.linuxMachine().Guests = guests
-	l.monitor.guests = guests
+func (n *linuxNode) startGuests() (stop func()) {
+	guests := driver.NewGuestHost(n.dir)
+	n.e.linuxMachine().Guests = guests
+	n.monitor.guests = guests
 	changed := make(chan struct{}, 1)
-	stopServing := guests.Serve(l.ctx, vm.Agent{
-		Identity: l.loadPeerIdentity,
-		Log:      l.Log,
+	stopServing := guests.Serve(n.ctx, vm.Agent{
+		Identity: n.loadPeerIdentity,
+		Log:      n.Log,
 		Changed:  func() { notify(changed) },
-		Apply:    func() { l.monitor.requestApplyFor(agent.TriggerGuest) },
+		Apply:    func() { n.monitor.requestApplyFor(agent.TriggerGuest) },
 	})
-	stopWatching := runInBackground(l.ctx, func(ctx context.Context) { l.monitor.watchGuests(ctx, changed) })
+	stopWatching := runInBackground(n.ctx, func(ctx context.Context) { n.monitor.watchGuests(ctx, changed) })
 	return func() {
 		stopWatching()
 		stopServing()
@@ -38,12 +38,12 @@ func (l *link) startGuests() (stop func()) {
 
 // loadPeerIdentity returns the node's certificate and the trusted CAs, for a connection to another agent.
 // It reads them from disk, because only the main loop may use the copies in memory.
-func (l *link) loadPeerIdentity() (*tls.Certificate, *x509.CertPool, error) {
-	id, err := credential.LoadIdentity(identityFile(l.dir))
+func (n *linuxNode) loadPeerIdentity() (*tls.Certificate, *x509.CertPool, error) {
+	id, err := credential.LoadIdentity(identityFile(n.dir))
 	if err != nil {
 		return nil, nil, err
 	}
-	c, err := credential.Load(credentialFile(l.dir))
+	c, err := credential.Load(credentialFile(n.dir))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -116,20 +116,20 @@ func (m *monitor) addGuests(all []api.PlacementHealth) {
 
 // describeHypervisor returns the description of the machine's hypervisor. If libvirt does not answer, it
 // returns the previous description.
-func (l *link) describeHypervisor() *resource.Hypervisor {
+func (n *linuxNode) describeHypervisor() *resource.Hypervisor {
 	h, err := vm.Hypervisor()
 	if err != nil {
-		l.Log("cannot describe this machine's hypervisor: " + err.Error())
-		return l.inventory.hypervisor
+		n.Log("cannot describe this machine's hypervisor: " + err.Error())
+		return n.inventory.hypervisor
 	}
-	l.inventory.hypervisor = h
+	n.inventory.hypervisor = h
 	return h
 }
 
 // withoutOwnGuests removes the virtual machines that the agent manages from a list of unmanaged
 // workloads. ownedWorkloads is the set of workloads that the agent has recorded as its own.
-func (l *link) withoutOwnGuests(all []api.ForeignName, ownedWorkloads map[resource.Ref]bool) []api.ForeignName {
-	guests := l.e.linuxMachine().Guests
+func (n *linuxNode) withoutOwnGuests(all []api.ForeignName, ownedWorkloads map[resource.Ref]bool) []api.ForeignName {
+	guests := n.e.linuxMachine().Guests
 	return slices.DeleteFunc(all, func(w api.ForeignName) bool {
 		if w.Kind != "vm" || guests == nil {
 			return false

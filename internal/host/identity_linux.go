@@ -17,19 +17,19 @@ import (
 // machine credential rekey).
 func nextCredentialFile(dir string) string { return credentialFile(dir) + ".next" }
 
-func (l *link) LoadCredentials() (c nodeclient.Credentials, err error) {
-	if c.Current, err = credential.Load(credentialFile(l.dir)); err != nil {
+func (n *linuxNode) LoadCredentials() (c nodeclient.Credentials, err error) {
+	if c.Current, err = credential.Load(credentialFile(n.dir)); err != nil {
 		return c, err
 	}
-	if c.Current.APIKey != l.apiKey {
+	if c.Current.APIKey != n.apiKey {
 		return c, agent.ErrReplaced
 	}
-	c.Identity, err = credential.LoadIdentity(identityFile(l.dir))
+	c.Identity, err = credential.LoadIdentity(identityFile(n.dir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return c, err
 	}
-	l.nodeID = c.Identity.NodeID()
-	next, err := credential.Load(nextCredentialFile(l.dir))
+	n.nodeID = c.Identity.NodeID()
+	next, err := credential.Load(nextCredentialFile(n.dir))
 	if errors.Is(err, fs.ErrNotExist) {
 		return c, nil
 	}
@@ -37,48 +37,48 @@ func (l *link) LoadCredentials() (c nodeclient.Credentials, err error) {
 	return c, err
 }
 
-func (l *link) SaveCredential(c setup.Credential) error {
-	return l.withLock(func(*state.Dir) error {
-		if err := credential.Store(credentialFile(l.dir), c); err != nil {
+func (n *linuxNode) SaveCredential(c setup.Credential) error {
+	return n.withLock(func(*state.Dir) error {
+		if err := credential.Store(credentialFile(n.dir), c); err != nil {
 			return err
 		}
-		l.apiKey = c.APIKey
+		n.apiKey = c.APIKey
 		return nil
 	})
 }
 
-func (l *link) SaveNextCredential(c *setup.Credential) error {
+func (n *linuxNode) SaveNextCredential(c *setup.Credential) error {
 	if c == nil {
-		return credential.Drop(nextCredentialFile(l.dir))
+		return credential.Drop(nextCredentialFile(n.dir))
 	}
-	return l.withLock(func(*state.Dir) error { return credential.Store(nextCredentialFile(l.dir), *c) })
+	return n.withLock(func(*state.Dir) error { return credential.Store(nextCredentialFile(n.dir), *c) })
 }
 
-func (l *link) SaveIdentity(id credential.Identity) error {
-	save := func(*state.Dir) error { return id.Store(identityFile(l.dir)) }
+func (n *linuxNode) SaveIdentity(id credential.Identity) error {
+	save := func(*state.Dir) error { return id.Store(identityFile(n.dir)) }
 	if id.Certificate == nil {
 		// The agent must be able to start while a local command holds the lock. A bare key pair belongs to
 		// no node yet, so it does no harm after a re-enrollment.
 		return save(nil)
 	}
-	if err := l.withLock(save); err != nil {
+	if err := n.withLock(save); err != nil {
 		return err
 	}
-	l.nodeID = id.NodeID()
+	n.nodeID = id.NodeID()
 	return nil
 }
 
-func (l *link) IsReplaced() bool {
-	c, err := credential.Load(credentialFile(l.dir))
-	return err == nil && c.APIKey != l.apiKey
+func (n *linuxNode) IsReplaced() bool {
+	c, err := credential.Load(credentialFile(n.dir))
+	return err == nil && c.APIKey != n.apiKey
 }
 
-func (l *link) DeleteIdentity() error {
-	return l.withLock(func(d *state.Dir) error {
-		if err := l.quorum.Leave(); err != nil {
+func (n *linuxNode) DeleteIdentity() error {
+	return n.withLock(func(d *state.Dir) error {
+		if err := n.quorum.Leave(); err != nil {
 			return err
 		}
-		l.clearEFIPartitions()
-		return deleteIdentity(l.dir, d)
+		n.clearEFIPartitions()
+		return deleteIdentity(n.dir, d)
 	})
 }

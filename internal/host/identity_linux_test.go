@@ -23,7 +23,7 @@ import (
 // A drivenNode is the agent of an enrolled machine without its main loop, for a test to drive directly.
 type drivenNode struct {
 	*nodeclient.Client
-	machine *link
+	machine *linuxNode
 	output  *strings.Builder
 }
 
@@ -36,7 +36,7 @@ func (c hurriedClock) Sleep(ctx context.Context, _ time.Duration) error {
 
 // A slowMachine calls a function in place of each apply.
 type slowMachine struct {
-	*link
+	*linuxNode
 	during func()
 }
 
@@ -47,7 +47,7 @@ func (m slowMachine) Apply(*resource.Declaration, string) (resource.Report, erro
 
 // Health reports a running guest for the placement with the ID "guest".
 func (m slowMachine) Health() ([]api.PlacementHealth, bool) {
-	all, complete := m.link.Health()
+	all, complete := m.linuxNode.Health()
 	for i := range all {
 		if all[i].ID == "guest" {
 			all[i].Guest = &resource.GuestStatus{State: resource.GuestRunning}
@@ -65,7 +65,7 @@ func (b *testHost) openNode(duringApply func()) drivenNode {
 		b.t.Fatal(err)
 	}
 	output := new(strings.Builder)
-	l := &link{
+	l := &linuxNode{
 		ctx: b.t.Context(), stop: func() {}, e: &env{out: output, err: output, machine: newMachine(slog.New(slog.DiscardHandler))}, dir: b.state, apiKey: c.APIKey,
 		subsystems: subsystems{monitor: newMonitor("", nil)},
 	}

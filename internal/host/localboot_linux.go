@@ -169,11 +169,11 @@ func (e *env) beginTrial(args agent.Args) (poolOpened func()) {
 // records that the image can reach the control plane, which must happen before a deadline or the machine
 // falls back to its old image. The agent's main loop may be too late for that: it connects only after it
 // has applied the node's declaration, which can take long in a fresh root file system.
-func (l *link) contactDuringTrial(remote *client.Client) {
+func (n *linuxNode) contactDuringTrial(remote *client.Client) {
 	defer remote.Close()
-	localBoot := l.e.linuxMachine().LocalBoot
+	localBoot := n.e.linuxMachine().LocalBoot
 	contact := func() error {
-		ctx, cancel := context.WithTimeout(l.ctx, trialContactRetry)
+		ctx, cancel := context.WithTimeout(n.ctx, trialContactRetry)
 		defer cancel()
 		if _, err := remote.Heartbeat(ctx, api.Heartbeat{}); err != nil {
 			return err
@@ -184,7 +184,7 @@ func (l *link) contactDuringTrial(remote *client.Client) {
 		if err := contact(); err == nil {
 			return
 		}
-		if err := ctxtime.Sleep(l.ctx, trialContactRetry); err != nil {
+		if err := ctxtime.Sleep(n.ctx, trialContactRetry); err != nil {
 			return
 		}
 	}
@@ -211,11 +211,11 @@ type efiUpdater struct {
 
 // localBootStatus returns the state of the EFI partitions on the disks of the pool p, for the inventory. The
 // result is empty before their first update, and nil if the node has no such partitions.
-func (l *link) localBootStatus(p *inventory.Pool) *api.LocalBoot {
-	if status := l.efiUpdater.status.Load(); status != nil {
+func (n *linuxNode) localBootStatus(p *inventory.Pool) *api.LocalBoot {
+	if status := n.efiUpdater.status.Load(); status != nil {
 		return status
 	}
-	if l.image == "" || !l.e.linuxMachine().HasBootDisks(p) {
+	if n.image == "" || !n.e.linuxMachine().HasBootDisks(p) {
 		return nil
 	}
 	return &api.LocalBoot{}
@@ -224,9 +224,9 @@ func (l *link) localBootStatus(p *inventory.Pool) *api.LocalBoot {
 // updateEFIPartitions starts or wakes the background update of the EFI partitions if the pool, which has the
 // given digest, has changed. The update copies the running image to them, so it waits until the control
 // plane has accepted a request from this agent, which proves that the image works.
-func (l *link) updateEFIPartitions(pool digest) {
-	updater := &l.efiUpdater
-	if pool == updater.pool || !l.contact.IsAccepted() {
+func (n *linuxNode) updateEFIPartitions(pool digest) {
+	updater := &n.efiUpdater
+	if pool == updater.pool || !n.contact.IsAccepted() {
 		return
 	}
 	updater.pool = pool
@@ -235,15 +235,15 @@ func (l *link) updateEFIPartitions(pool digest) {
 		return
 	}
 	updater.wake = make(chan struct{}, 1)
-	updater.stop = runInBackground(l.ctx, l.runEFIUpdater)
+	updater.stop = runInBackground(n.ctx, n.runEFIUpdater)
 }
 
 // runEFIUpdater saves the image and kernel arguments that the machine booted from the network as the last
 // boot known to work, and copies that saved boot to the EFI partitions. It tries again whenever it is
 // woken and after a failure, until ctx ends.
-func (l *link) runEFIUpdater(ctx context.Context) {
-	localBoot := l.e.linuxMachine().LocalBoot
-	updater := &l.efiUpdater
+func (n *linuxNode) runEFIUpdater(ctx context.Context) {
+	localBoot := n.e.linuxMachine().LocalBoot
+	updater := &n.efiUpdater
 	cmdline, _ := os.ReadFile("/proc/cmdline")
 	args, _ := agent.ParseArgs(string(cmdline))
 	saved := args.Local // after a boot from disk, the running image is the saved one
@@ -265,11 +265,11 @@ func (l *link) runEFIUpdater(ctx context.Context) {
 		}
 		if old := updater.status.Load(); old == nil || *old != status {
 			updater.status.Store(&status)
-			l.Log("boots from: " + api.NodeDetail{LocalBoot: &status}.BootSources())
+			n.Log("boots from: " + api.NodeDetail{LocalBoot: &status}.BootSources())
 			if err != nil {
-				l.Log(status.Problem)
+				n.Log(status.Problem)
 			}
-			l.monitor.updates.Wake()
+			n.monitor.updates.Wake()
 		}
 		select {
 		case <-ctx.Done():
@@ -280,8 +280,8 @@ func (l *link) runEFIUpdater(ctx context.Context) {
 	}
 }
 
-func (l *link) stopEFIUpdater() {
-	if updater := &l.efiUpdater; updater.stop != nil {
+func (n *linuxNode) stopEFIUpdater() {
+	if updater := &n.efiUpdater; updater.stop != nil {
 		updater.stop()
 		updater.stop = nil
 	}
@@ -289,12 +289,12 @@ func (l *link) stopEFIUpdater() {
 
 // clearEFIPartitions stops the updater and clears the EFI partitions of a node that has left the fleet. If
 // the control plane accepts the node again, they are written anew.
-func (l *link) clearEFIPartitions() {
-	l.stopEFIUpdater()
-	if l.image != "" {
-		l.e.disableLocalBoot()
+func (n *linuxNode) clearEFIPartitions() {
+	n.stopEFIUpdater()
+	if n.image != "" {
+		n.e.disableLocalBoot()
 	}
-	l.efiUpdater.status.Store(nil)
-	l.efiUpdater.pool = digest{}
-	l.inventory.makeDue()
+	n.efiUpdater.status.Store(nil)
+	n.efiUpdater.pool = digest{}
+	n.inventory.makeDue()
 }

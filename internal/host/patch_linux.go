@@ -26,8 +26,8 @@ type savedPatch struct {
 // patch carries out one patch instruction on a machine with the declaration d, which may be nil. It
 // implements patchjob.Func. After installing updates, it has the main loop apply d, and fails if that
 // apply finds a resource that the updates have broken.
-func (l *link) patch(i api.PatchInstruction, d *resource.Declaration) api.PatchResult {
-	if l.e.machine.Profile().ServiceManager != "systemd" {
+func (n *linuxNode) patch(i api.PatchInstruction, d *resource.Declaration) api.PatchResult {
+	if n.e.machine.Profile().ServiceManager != "systemd" {
 		return api.PatchResult{
 			Error:       "it does not run systemd, so package scripts could start the services of stopped and moved placements",
 			Unsupported: true,
@@ -35,15 +35,15 @@ func (l *link) patch(i api.PatchInstruction, d *resource.Declaration) api.PatchR
 	}
 	defer quiet.Suspend()()
 	defer debug.FreeOSMemory()      // the next instruction may be hours away
-	defer l.packages.Request(false) // report the packages as they are afterward
-	carryOut := func() api.PatchResult { return packages.New().Patch(i, d, api.ParseImageRef(l.image).Name) }
+	defer n.packages.Request(false) // report the packages as they are afterward
+	carryOut := func() api.PatchResult { return packages.New().Patch(i, d, api.ParseImageRef(n.image).Name) }
 	if i.Stage != api.PatchInstall || d == nil {
 		return carryOut()
 	}
 
 	// An apply must follow even a failure, because it unblocks the units that beginInstallation suspends.
-	requestApply := func() { l.monitor.requestApplyFor(agent.TriggerPatch) }
-	baseline, err := l.beginInstallation(i.Rollout, d)
+	requestApply := func() { n.monitor.requestApplyFor(agent.TriggerPatch) }
+	baseline, err := n.beginInstallation(i.Rollout, d)
 	if err != nil {
 		requestApply()
 		return api.PatchResult{Error: "it cannot prepare its services for the updates: " + err.Error()}
@@ -53,7 +53,7 @@ func (l *link) patch(i api.PatchInstruction, d *resource.Declaration) api.PatchR
 		requestApply()
 		return result
 	}
-	report, err := l.patches.AwaitApply(requestApply)
+	report, err := n.patches.AwaitApply(requestApply)
 	if err == nil {
 		err = baseline.Check(report)
 	}
@@ -68,15 +68,15 @@ func (l *link) patch(i api.PatchInstruction, d *resource.Declaration) api.PatchR
 // the machine for comparison by the next apply, and keeps package scripts from starting the units of stopped
 // and moved placements. A second attempt in the same rollout keeps the first attempt's list of faulty
 // resources, so that what the first attempt broke still counts as a failure.
-func (l *link) beginInstallation(rollout string, d *resource.Declaration) (agent.PatchBaseline, error) {
-	s, err := openStore(l.dir)
+func (n *linuxNode) beginInstallation(rollout string, d *resource.Declaration) (agent.PatchBaseline, error) {
+	s, err := openStore(n.dir)
 	if err != nil {
 		return agent.PatchBaseline{}, err
 	}
 	defer s.close()
-	saved := loadRecord[savedPatch](l.e, s, patchRecord)
+	saved := loadRecord[savedPatch](n.e, s, patchRecord)
 	if saved.Rollout != rollout {
-		saved = savedPatch{Rollout: rollout, PatchBaseline: agent.PatchBaseline{Faulty: l.patches.Faulty()}}
+		saved = savedPatch{Rollout: rollout, PatchBaseline: agent.PatchBaseline{Faulty: n.patches.Faulty()}}
 	}
 	// Save the current package versions, so that the next apply can restart the workloads whose packages
 	// have changed. If no apply has followed an earlier attempt, keep the versions from before that attempt,
@@ -93,7 +93,7 @@ func (l *link) beginInstallation(rollout string, d *resource.Declaration) (agent
 	services := systemd.New()
 	defer services.Close()
 	services.Expect(d)
-	former := agent.FormerServices(loadRecord[[]string](l.e, s, formerServicesRecord), s.ledger.All(), d)
+	former := agent.FormerServices(loadRecord[[]string](n.e, s, formerServicesRecord), s.ledger.All(), d)
 	return saved.PatchBaseline, services.Suspend(agent.StoppedServices(d, s.ledger), former)
 }
 

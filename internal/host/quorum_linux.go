@@ -15,20 +15,20 @@ import (
 // startQuorum starts the node's member of the trust quorum, the group of nodes that together unlock their
 // encrypted disks, from its saved state. The member runs concurrently with the main loop, so that it
 // answers its peers during an apply and without the control plane.
-func (l *link) startQuorum() nodeclient.Subsystem {
-	l.quorumDir.Path = l.dir
+func (n *linuxNode) startQuorum() nodeclient.Subsystem {
+	n.quorumDir.Path = n.dir
 	network := quorumpeer.TCP{Address: os.Getenv(quorumpeer.ListenVariable), Primary: linux.Address}
-	l.quorum = quorumpeer.Start(l.ctx, quorumpeer.Config{Store: &l.quorumDir, Network: network, Log: l.Log})
-	l.e.linuxMachine().DataDisks.Keys = diskKeys{l.quorum}
-	return nodeclient.Quorum(l.quorum, l.Log)
+	n.quorum = quorumpeer.Start(n.ctx, quorumpeer.Config{Store: &n.quorumDir, Network: network, Log: n.Log})
+	n.e.linuxMachine().DataDisks.Keys = diskKeys{n.quorum}
+	return nodeclient.Quorum(n.quorum, n.Log)
 }
 
 // watchDiskKeys checks the declared disks whenever the keys of encrypted disks change, until ctx ends.
-func (l *link) watchDiskKeys(ctx context.Context) {
+func (n *linuxNode) watchDiskKeys(ctx context.Context) {
 	for {
 		select {
-		case <-l.quorum.KeysChanged():
-			l.monitor.checkDisks()
+		case <-n.quorum.KeysChanged():
+			n.monitor.checkDisks()
 		case <-ctx.Done():
 			return
 		}
@@ -50,8 +50,8 @@ func (k diskKeys) Key(from storage.KeySource, disk string) ([]byte, error) {
 
 // reportDiskKeys tells the node's member of the trust quorum which epoch's key each encrypted disk of d uses,
 // and whether the disk is open. d must have just been applied.
-func (l *link) reportDiskKeys(d *resource.Declaration) {
-	m := l.e.linuxMachine()
+func (n *linuxNode) reportDiskKeys(d *resource.Declaration) {
+	m := n.e.linuxMachine()
 	declared := storage.EncryptedDisks(d)
 	sources := m.DataDisks.DiskKeySources(declared)
 	var disks []api.QuorumDisk
@@ -60,20 +60,20 @@ func (l *link) reportDiskKeys(d *resource.Declaration) {
 			disks = append(disks, api.QuorumDisk{ID: disk.ID, Epoch: source.Epoch, Open: m.DataDisks.IsVolumeOpen(disk.ID)})
 		}
 	}
-	l.quorum.SetDisks(disks)
+	n.quorum.SetDisks(disks)
 }
 
 // leaveQuorum deletes an expunged node's share of the trust quorum's secret. Call closeDisks once the node's
 // workloads have stopped, to lock its encrypted disks. Failures of both are only logged, because they must
 // not delay the confirmation that the workloads have stopped.
-func (l *link) leaveQuorum() (closeDisks func()) {
-	if err := l.quorum.Leave(); err != nil {
-		l.Log("cannot delete this node's share of the trust quorum, will retry: " + err.Error())
+func (n *linuxNode) leaveQuorum() (closeDisks func()) {
+	if err := n.quorum.Leave(); err != nil {
+		n.Log("cannot delete this node's share of the trust quorum, will retry: " + err.Error())
 	}
 	return func() {
-		err := l.withStore(func(s *store) error { return l.e.linuxMachine().DataDisks.CloseEncryptedDisks(s.ledger.All()) })
+		err := n.withStore(func(s *store) error { return n.e.linuxMachine().DataDisks.CloseEncryptedDisks(s.ledger.All()) })
 		if err != nil {
-			l.Log("cannot close the encrypted disks, which stay readable until this machine is off: " + err.Error())
+			n.Log("cannot close the encrypted disks, which stay readable until this machine is off: " + err.Error())
 		}
 	}
 }

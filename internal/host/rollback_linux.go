@@ -226,7 +226,7 @@ func readRollback(dir string) (current *resource.AgentRollback, ever bool) {
 
 var errNoCertificate = errors.New("there is no certificate yet")
 
-func (l *link) Rollback() (*resource.AgentRollback, bool) { return readRollback(l.dir) }
+func (n *linuxNode) Rollback() (*resource.AgentRollback, bool) { return readRollback(n.dir) }
 
 // packageVersion returns the installed version of the muster-host package, or "" if it
 // is unknown.

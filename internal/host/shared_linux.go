@@ -59,22 +59,22 @@ func (s *store) addShared(w agent.Work) error {
 
 // loadSharedVersions fills l.shared with the versions of the DNS zone and the overlay's peer list on disk.
 // The contents are not kept in memory, because the peers of a large fleet take megabytes.
-func (l *link) loadSharedVersions(d *state.Dir) error {
-	l.shared = map[string]api.SharedVersion{}
+func (n *linuxNode) loadSharedVersions(d *state.Dir) error {
+	n.shared = map[string]api.SharedVersion{}
 	for _, name := range resource.SharedSets {
 		set, err := loadShared(d, name)
 		if err != nil {
 			return err
 		}
-		l.shared[name] = set.SharedVersion
+		n.shared[name] = set.SharedVersion
 	}
 	return nil
 }
 
-func (l *link) SharedCopy(name string) api.SharedVersion { return l.shared[name] }
+func (n *linuxNode) SharedCopy(name string) api.SharedVersion { return n.shared[name] }
 
-func (l *link) UpdateShared(u api.SharedUpdate) error {
-	return l.withLock(func(d *state.Dir) error {
+func (n *linuxNode) UpdateShared(u api.SharedUpdate) error {
+	return n.withLock(func(d *state.Dir) error {
 		current, err := loadShared(d, u.Name)
 		if err != nil {
 			return err
@@ -88,21 +88,21 @@ func (l *link) UpdateShared(u api.SharedUpdate) error {
 				return err
 			}
 		}
-		l.shared[u.Name] = next.SharedVersion
+		n.shared[u.Name] = next.SharedVersion
 		return nil
 	})
 }
 
-func (l *link) ApplyShared(d *resource.Declaration, name string) error {
-	return l.withStore(func(s *store) error {
-		w := agent.Work{Declaration: d, Names: l.e.templateValues(l.dir, d)}
-		if err := errors.Join(l.checkLedger(s), s.addShared(w)); err != nil {
+func (n *linuxNode) ApplyShared(d *resource.Declaration, name string) error {
+	return n.withStore(func(s *store) error {
+		w := agent.Work{Declaration: d, Names: n.e.templateValues(n.dir, d)}
+		if err := errors.Join(n.checkLedger(s), s.addShared(w)); err != nil {
 			return err
 		}
 		if _, has := w.Names[name]; !has {
 			return errors.New("the saved copy is lost")
 		}
-		drivers, err := l.e.linuxMachine().Resources(s.dir.Originals())
+		drivers, err := n.e.linuxMachine().Resources(s.dir.Originals())
 		if err != nil {
 			return err
 		}

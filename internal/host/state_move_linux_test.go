@@ -44,7 +44,7 @@ func TestStateMoveIsReported(t *testing.T) {
 		"": {meanwhile: rival},
 	} {
 		stopped, applies := false, 0
-		l := &link{e: &env{out: io.Discard}, dir: t.TempDir(), stop: func() { stopped = true }, releaseRunLock: func() error { return nil }}
+		l := &linuxNode{e: &env{out: io.Discard}, dir: t.TempDir(), stop: func() { stopped = true }, releaseRunLock: func() error { return nil }}
 		r, err := l.applyAndMoveState(m, func(s *store) (resource.Report, error) {
 			if applies++; applies > 1 {
 				return resource.Report{Outcome: "ok", Lines: []resource.Line{{Ref: "disk:/d", Outcome: "ok", Action: "forgotten"}, {Ref: "file:/new", Outcome: "ok"}}}, nil

@@ -35,9 +35,9 @@ type taskRunner struct {
 type commandFunc func(ctx context.Context, command, environment []string, timeout time.Duration) agent.TaskOutcome
 
 // runModuleCommand implements commandFunc.
-func (l *link) runModuleCommand(ctx context.Context, command, environment []string, timeout time.Duration) agent.TaskOutcome {
+func (n *linuxNode) runModuleCommand(ctx context.Context, command, environment []string, timeout time.Duration) agent.TaskOutcome {
 	o := linux.RunModuleCommand(ctx, command, environment, timeout)
-	o.Output = l.logs.SanitizeOutput(o.Output)
+	o.Output = n.logs.SanitizeOutput(o.Output)
 	return o
 }
 

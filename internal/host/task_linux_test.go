@@ -11,7 +11,7 @@ import (
 )
 
 func TestModuleCommandOutcomes(t *testing.T) {
-	l := &link{subsystems: subsystems{logs: logstream.NewServer(t.Context(), nil)}}
+	l := &linuxNode{subsystems: subsystems{logs: logstream.NewServer(t.Context(), nil)}}
 	defer l.logs.Close()
 	l.logs.SetDeclaration(&resource.Declaration{Resources: []resource.Resource{{File: &resource.File{Path: "/key", Secret: true, Content: "hunter2hunter2"}}}})
 	for script, want := range map[string]agent.TaskOutcome{

@@ -13,28 +13,28 @@ import (
 // This file implements nodeclient.HealthSource.
 
 // Probe runs every placement's health checks now, and makes the next call of Services read the systemd units.
-func (l *link) Probe(ctx context.Context) {
-	l.monitor.probeOnce(ctx)
-	l.services.dueAt = 0
+func (n *linuxNode) Probe(ctx context.Context) {
+	n.monitor.probeOnce(ctx)
+	n.services.dueAt = 0
 }
 
 // Health returns the health of the placements, with the state of their guests, tasks and warnings.
-func (l *link) Health() ([]api.PlacementHealth, bool) {
-	all, complete := l.monitor.health()
-	l.monitor.addGuests(all)
-	return l.monitor.warnings.annotate(l.monitor.tasks.annotate(all)), complete
+func (n *linuxNode) Health() ([]api.PlacementHealth, bool) {
+	all, complete := n.monitor.health()
+	n.monitor.addGuests(all)
+	return n.monitor.warnings.annotate(n.monitor.tasks.annotate(all)), complete
 }
 
-func (l *link) HealthDuringApply(reported []api.PlacementHealth) []api.PlacementHealth {
-	m := l.monitor
+func (n *linuxNode) HealthDuringApply(reported []api.PlacementHealth) []api.PlacementHealth {
+	m := n.monitor
 	m.mu.Lock()
 	all := m.tracker.WithCurrentVerdicts(reported)
 	m.mu.Unlock()
 	return m.warnings.annotate(m.tasks.annotate(all))
 }
 
-func (l *link) Guest(name, placement string) *resource.GuestStatus {
-	return l.monitor.readGuest(name, placement)
+func (n *linuxNode) Guest(name, placement string) *resource.GuestStatus {
+	return n.monitor.readGuest(name, placement)
 }
 
 // A serviceWatch decides when the agent reads the state of the systemd units: after an apply, for each health
@@ -45,11 +45,11 @@ type serviceWatch struct {
 	dueAt    time.Duration   // time since boot of the next reading
 }
 
-func (l *link) Services() *api.Services {
+func (n *linuxNode) Services() *api.Services {
 	up := uptime()
-	if up < l.services.dueAt {
+	if up < n.services.dueAt {
 		return nil
 	}
-	l.services.dueAt = up + nodeclient.InventoryInterval
-	return new(systemd.Survey(l.ctx, l.services.declared))
+	n.services.dueAt = up + nodeclient.InventoryInterval
+	return new(systemd.Survey(n.ctx, n.services.declared))
 }

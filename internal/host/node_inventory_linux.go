@@ -51,28 +51,28 @@ func digestOf(v any) digest {
 }
 
 // Request implements nodeclient.InventorySource.
-func (l *link) Request(need nodeclient.Need) {
+func (n *linuxNode) Request(need nodeclient.Need) {
 	switch need {
 	case nodeclient.NeedInventory:
-		l.inventory.makeDue()
-		l.inventory.refreshed = digest{}
+		n.inventory.makeDue()
+		n.inventory.refreshed = digest{}
 	case nodeclient.NeedChecks:
-		l.inventory.makeDue()
-		notify(l.disks.requests)
-		l.packages.Request(true)
+		n.inventory.makeDue()
+		notify(n.disks.requests)
+		n.packages.Request(true)
 	case nodeclient.NeedPackageList:
-		l.packages.Request(false)
+		n.packages.Request(false)
 	}
 }
 
 // Inventory implements nodeclient.InventorySource. It collects the machine's profile and scans its hardware
 // periodically, after an erasure, and whenever a cheap check shows a change. In between it reads no disk,
 // and adds only the current health of the disks and the memory to the last scan.
-func (l *link) Inventory() (news nodeclient.Inventory, _ error) {
+func (n *linuxNode) Inventory() (news nodeclient.Inventory, _ error) {
 	var waiting []chan struct{} // the erasures that wait for this inventory
-	for len(l.inventoryRequests) > 0 {
-		waiting = append(waiting, <-l.inventoryRequests)
-		l.inventory.makeDue()
+	for len(n.inventoryRequests) > 0 {
+		waiting = append(waiting, <-n.inventoryRequests)
+		n.inventory.makeDue()
 	}
 	hasSoftware := false
 	news.Done = func() {
@@ -83,45 +83,45 @@ func (l *link) Inventory() (news nodeclient.Inventory, _ error) {
 			debug.FreeOSMemory() // a package list is large, and the next one is hours away
 		}
 	}
-	if err := l.collectIfDue(&news); err != nil {
+	if err := n.collectIfDue(&news); err != nil {
 		return news, err
 	}
-	if l.inventory.pool != (digest{}) {
-		l.updateEFIPartitions(l.inventory.pool)
+	if n.inventory.pool != (digest{}) {
+		n.updateEFIPartitions(n.inventory.pool)
 	}
 
-	news.HasNewVerdicts = l.disks.newVerdict.Swap(false)
-	if l.inventory.scanned != nil {
-		h := *l.inventory.scanned
-		h.NICs = l.neighbors.Annotate(h.NICs)
-		h.DiskVerdicts = l.disks.verdicts(h.Disks)
-		h.MemoryErrors = new(l.e.linuxMachine().MemoryErrors())
+	news.HasNewVerdicts = n.disks.newVerdict.Swap(false)
+	if n.inventory.scanned != nil {
+		h := *n.inventory.scanned
+		h.NICs = n.neighbors.Annotate(h.NICs)
+		h.DiskVerdicts = n.disks.verdicts(h.Disks)
+		h.MemoryErrors = new(n.e.linuxMachine().MemoryErrors())
 		news.Hardware = &h
 	}
-	l.packages.Poll()
-	news.Software = l.packages.Take()
+	n.packages.Poll()
+	news.Software = n.packages.Take()
 	hasSoftware = news.Software != nil
 	return news, nil
 }
 
 // collectIfDue adds the profile to news and scans the hardware, if that is due. It also adds the system
 // information if the profile has changed.
-func (l *link) collectIfDue(news *nodeclient.Inventory) error {
-	last, up := &l.inventory, uptime()
+func (n *linuxNode) collectIfDue(news *nodeclient.Inventory) error {
+	last, up := &n.inventory, uptime()
 	inputs := inventoryInputs{
-		disks: l.monitor.lastDiskPresence(), hypervisor: vm.Fingerprint(),
-		cloudInit: last.inputs.cloudInit, localBoot: l.efiUpdater.status.Load(),
+		disks: n.monitor.lastDiskPresence(), hypervisor: vm.Fingerprint(),
+		cloudInit: last.inputs.cloudInit, localBoot: n.efiUpdater.status.Load(),
 	}
-	if result := cloudinit.Result(l.e.linuxMachine().Root); result != nil {
+	if result := cloudinit.Result(n.e.linuxMachine().Root); result != nil {
 		inputs.cloudInit = result.CloudInit
 	}
 	if inputs.cloudInit != last.inputs.cloudInit {
-		l.Request(nodeclient.NeedInventory) // the system information has cloud-init's result
+		n.Request(nodeclient.NeedInventory) // the system information has cloud-init's result
 	}
-	if l.disks.changed.Swap(false) || inputs.hypervisor != last.inputs.hypervisor {
+	if n.disks.changed.Swap(false) || inputs.hypervisor != last.inputs.hypervisor {
 		last.makeDue()
 	}
-	l.disks.pollIfDue(up)
+	n.disks.pollIfDue(up)
 	isRecent := last.takenAt != 0 && up-last.takenAt < nodeclient.InventoryInterval
 	if inputs == last.inputs && isRecent {
 		return nil
@@ -132,21 +132,21 @@ func (l *link) collectIfDue(news *nodeclient.Inventory) error {
 		last.contents = hardware.ContentCache{}
 	}
 
-	profile := l.collectProfile()
+	profile := n.collectProfile()
 	encoded, err := json.Marshal(profile)
 	if err != nil {
 		return err
 	}
-	news.Profile = &api.Profile{Profile: encoded, Facts: l.e.nodeFacts(l.dir)}
+	news.Profile = &api.Profile{Profile: encoded, Facts: n.e.nodeFacts(n.dir)}
 	profileDigest := digestOf(news.Profile)
 	if profileDigest != last.refreshed {
-		r, _, err := newRefreshRequest(l.e, l.attempt)
+		r, _, err := newRefreshRequest(n.e, n.attempt)
 		if err != nil {
 			return err
 		}
 		news.Refresh = &r
 	}
-	if err := l.scanHardware(); err != nil {
+	if err := n.scanHardware(); err != nil {
 		return err
 	}
 	last.takenAt, last.inputs, last.refreshed = up, inputs, profileDigest
@@ -159,27 +159,27 @@ func (l *link) collectIfDue(news *nodeclient.Inventory) error {
 
 // collectProfile describes the operating system, the hypervisor and the storage. It logs and leaves out a
 // part that it cannot read.
-func (l *link) collectProfile() inventory.Profile {
-	profile := l.e.machine.Profile()
-	profile.Hypervisor = l.describeHypervisor()
+func (n *linuxNode) collectProfile() inventory.Profile {
+	profile := n.e.machine.Profile()
+	profile.Hypervisor = n.describeHypervisor()
 	var err error
-	if profile.Pool, err = l.e.linuxMachine().Pool(); err != nil {
-		l.e.logf("cannot inspect this machine's pool: %v", err)
+	if profile.Pool, err = n.e.linuxMachine().Pool(); err != nil {
+		n.e.logf("cannot inspect this machine's pool: %v", err)
 	}
-	l.describeScrubs(&profile)
-	key, err := loadOverlayKey(l.dir, l.nodeID, l.apiKey)
+	n.describeScrubs(&profile)
+	key, err := loadOverlayKey(n.dir, n.nodeID, n.apiKey)
 	if err != nil {
-		l.e.logf("cannot load or save this node's WireGuard key: %v", err)
+		n.e.logf("cannot load or save this node's WireGuard key: %v", err)
 	}
 	profile.OverlayKey, profile.OverlayProof = key.Public, key.Proof
-	profile.LocalBoot = l.localBootStatus(profile.Pool)
+	profile.LocalBoot = n.localBootStatus(profile.Pool)
 	return profile
 }
 
-// scanHardware updates l.inventory.scanned. If the hardware is unreadable, the agent stays connected.
-func (l *link) scanHardware() error {
+// scanHardware updates n.inventory.scanned. If the hardware is unreadable, the agent stays connected.
+func (n *linuxNode) scanHardware() error {
 	owned := map[resource.Ref]bool{}
-	if err := l.withStore(func(s *store) error {
+	if err := n.withStore(func(s *store) error {
 		for _, o := range s.ledger.All() {
 			if o.Ref.Kind().IsWorkload() {
 				owned[o.Ref] = true
@@ -190,13 +190,13 @@ func (l *link) scanHardware() error {
 		return err
 	}
 	isOwnedContainer := func(name string) bool { return owned[resource.NewRef(resource.KindContainer, name)] }
-	h, err := l.e.linuxMachine().Hardware(isOwnedContainer, l.inventory.contents)
+	h, err := n.e.linuxMachine().Hardware(isOwnedContainer, n.inventory.contents)
 	if err != nil {
-		l.Log("cannot read the hardware inventory: " + err.Error())
+		n.Log("cannot read the hardware inventory: " + err.Error())
 		return nil
 	}
 	// The list of workloads that muster does not manage must not include the agent's virtual machines.
-	h.Foreign = l.withoutOwnGuests(h.Foreign, owned)
-	l.inventory.scanned = &h
+	h.Foreign = n.withoutOwnGuests(h.Foreign, owned)
+	n.inventory.scanned = &h
 	return nil
 }

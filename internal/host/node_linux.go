@@ -31,52 +31,52 @@ import (
 func runNode(ctx context.Context, e *env, dir string, c setup.Credential, isSupervised bool) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	l := &link{ctx: ctx, stop: stop, e: e, dir: dir, apiKey: c.APIKey, attempt: c.Attempt}
-	if err := l.acquireRunLock(); err != nil {
+	n := &linuxNode{ctx: ctx, stop: stop, e: e, dir: dir, apiKey: c.APIKey, attempt: c.Attempt}
+	if err := n.acquireRunLock(); err != nil {
 		return err
 	}
-	defer func() { l.releaseRunLock() }() // read the field late, because moveState may replace it
+	defer func() { n.releaseRunLock() }() // read the field late, because moveState may replace it
 	addresses, err := e.learnAddresses(dir, c)
 	if err != nil {
 		return err
 	}
-	if l.boot, err = bootID(); err != nil {
+	if n.boot, err = bootID(); err != nil {
 		return err
 	}
-	l.image = bootedImage()
+	n.image = bootedImage()
 	if isSupervised {
-		if l.program, err = ownProgram(); err != nil {
+		if n.program, err = ownProgram(); err != nil {
 			return err
 		}
 	}
-	if l.image != "" {
+	if n.image != "" {
 		// If this is the trial boot of a new image, prove early that it can reach the control plane.
 		remote, err := client.NewWithAddresses(addresses, c.APIKey, client.Trust{CA: []byte(c.CA)})
 		if err != nil {
 			return err
 		}
-		go l.contactDuringTrial(remote)
+		go n.contactDuringTrial(remote)
 	}
-	subsystems := l.startSubsystems()
+	subsystems := n.startSubsystems()
 	err = nodeclient.Run(ctx, nodeclient.Config{
-		Addresses: addresses, Clock: l.clock(), Store: l, Machine: l, Log: l.Log,
-		Waker: &l.monitor.updates, Subsystems: subsystems, Logs: l.logs,
-		Checkpoint: credential.LoadCheckpoint(dir), Standing: &e.standing, Contact: &l.contact,
+		Addresses: addresses, Clock: n.clock(), Store: n, Machine: n, Log: n.Log,
+		Waker: &n.monitor.updates, Subsystems: subsystems, Logs: n.logs,
+		Checkpoint: credential.LoadCheckpoint(dir), Standing: &e.standing, Contact: &n.contact,
 	})
-	return cmp.Or(l.fatalErr, err)
+	return cmp.Or(n.fatalErr, err)
 }
 
 // acquireRunLock ensures that no other "muster-host run" uses the state directory.
-func (l *link) acquireRunLock() error {
-	l.releaseRunLock = func() error { return nil }
-	unlock, err := state.LockRun(l.dir)
+func (n *linuxNode) acquireRunLock() error {
+	n.releaseRunLock = func() error { return nil }
+	unlock, err := state.LockRun(n.dir)
 	switch {
 	case errors.Is(err, state.ErrAlreadyRunning):
 		return exitError{exitAlreadyRunning, err}
 	case err != nil:
-		l.e.logf("cannot check whether another muster-host is running: %v", err)
+		n.e.logf("cannot check whether another muster-host is running: %v", err)
 	default:
-		l.releaseRunLock = unlock
+		n.releaseRunLock = unlock
 	}
 	return nil
 }
@@ -86,9 +86,9 @@ func bootID() (string, error) {
 	return strings.TrimSpace(string(b)), err
 }
 
-// A link connects the node's client to the real machine. It implements nodeclient.Store with the state
-// directory, and nodeclient.Machine with the Linux drivers.
-type link struct {
+// A linuxNode is the Linux machine and the state directory of a running node. It implements
+// nodeclient.Machine with the Linux drivers, and nodeclient.Store with the state directory.
+type linuxNode struct {
 	subsystems
 	inventory inventoryState
 	services  serviceWatch
@@ -130,24 +130,24 @@ func uptime() time.Duration {
 	return time.Duration(t.Nano())
 }
 
-func (l *link) TakeTrigger() (trigger string) { return l.monitor.takeTrigger() }
+func (n *linuxNode) TakeTrigger() (trigger string) { return n.monitor.takeTrigger() }
 
 // credentialCheckInterval is how often a sleeping agent checks for a new credential. An
 // agent with a rejected credential sleeps for minutes, and is the most likely to be
 // re-enrolled.
 const credentialCheckInterval = 5 * time.Second
 
-// A linkClock is the machine's clock. Its long sleeps end early if the machine is re-enrolled.
-type linkClock struct {
+// A nodeClock is the machine's clock. Its long sleeps end early if the machine is re-enrolled.
+type nodeClock struct {
 	nodeclient.SystemClock
 	isReplaced func() bool
 }
 
-func (l *link) clock() linkClock {
-	return linkClock{nodeclient.SystemClock{Boot: l.boot, Uptime: uptime}, l.IsReplaced}
+func (n *linuxNode) clock() nodeClock {
+	return nodeClock{nodeclient.SystemClock{Boot: n.boot, Uptime: uptime}, n.IsReplaced}
 }
 
-func (c linkClock) Sleep(ctx context.Context, d time.Duration) error {
+func (c nodeClock) Sleep(ctx context.Context, d time.Duration) error {
 	for ; d > credentialCheckInterval; d -= credentialCheckInterval {
 		if err := ctxtime.Sleep(ctx, credentialCheckInterval); err != nil {
 			return err
@@ -160,67 +160,67 @@ func (c linkClock) Sleep(ctx context.Context, d time.Duration) error {
 }
 
 // Log prints a message, unless the agent is shutting down and failures are expected.
-func (l *link) Log(text string) {
-	if l.ctx.Err() == nil {
-		l.e.logLimited(text)
+func (n *linuxNode) Log(text string) {
+	if n.ctx.Err() == nil {
+		n.e.logLimited(text)
 	}
 }
 
 // withStore locks the state directory and opens the ledger, the list of resources that the agent
 // manages. It then calls the given function, and releases both afterward.
-func (l *link) withStore(do func(*store) error) error {
-	return l.withLock(func(d *state.Dir) error {
+func (n *linuxNode) withStore(do func(*store) error) error {
+	return n.withLock(func(d *state.Dir) error {
 		ledger, err := d.Ledger()
 		if err != nil {
 			return err
 		}
-		return errors.Join(do(&store{path: l.dir, dir: d, ledger: ledger, shared: l.shared}), ledger.Close())
+		return errors.Join(do(&store{path: n.dir, dir: d, ledger: ledger, shared: n.shared}), ledger.Close())
 	})
 }
 
 // withLock calls the given function with the state directory locked, unless the credential has been
 // replaced. Enrollment takes the same lock, so after a re-enrollment nothing is applied or stored on
 // behalf of the previous node.
-func (l *link) withLock(do func(*state.Dir) error) error {
-	if l.fatalErr != nil {
-		return l.fatalErr
+func (n *linuxNode) withLock(do func(*state.Dir) error) error {
+	if n.fatalErr != nil {
+		return n.fatalErr
 	}
-	d, err := state.Open(l.dir, lockWait)
+	d, err := state.Open(n.dir, lockWait)
 	if err != nil {
 		return err
 	}
 	defer d.Close()
-	if l.IsReplaced() {
-		l.fatalErr = agent.ErrReplaced
-		l.stop()
-		return l.fatalErr
+	if n.IsReplaced() {
+		n.fatalErr = agent.ErrReplaced
+		n.stop()
+		return n.fatalErr
 	}
 	return do(d)
 }
 
 // Load reads the saved state, and the versions of the saved DNS zone and overlay peer list. A damaged
 // state counts as empty, so that the control plane sends the declaration again.
-func (l *link) Load() (h agent.PersistedState, err error) {
-	err = l.withStore(func(s *store) (err error) {
-		if err := l.loadSharedVersions(s.dir); err != nil {
+func (n *linuxNode) Load() (h agent.PersistedState, err error) {
+	err = n.withStore(func(s *store) (err error) {
+		if err := n.loadSharedVersions(s.dir); err != nil {
 			return err
 		}
 		h, err = s.loadState()
 		return err
 	})
 	if errors.Is(err, state.ErrDamaged) {
-		l.e.logf("the saved declaration is damaged; requesting it again: %v", err)
+		n.e.logf("the saved declaration is damaged; requesting it again: %v", err)
 		return agent.PersistedState{}, nil
 	}
 	return h, err
 }
 
-func (l *link) Save(h agent.PersistedState) error {
-	return l.withStore(func(s *store) error {
+func (n *linuxNode) Save(h agent.PersistedState) error {
+	return n.withStore(func(s *store) error {
 		if h.Declaration == nil {
 			// The machine has just become a node, or a different node. Any DNS zone or overlay peer
 			// list on disk was sent to its previous identity.
-			clear(l.shared)
+			clear(n.shared)
 			if err := dropShared(s.dir); err != nil {
 				return err
 			}
@@ -232,8 +232,8 @@ func (l *link) Save(h agent.PersistedState) error {
 // LedgerLost reports whether the ledger of owned resources must be recovered from the
 // control plane. An empty ledger counts as lost, so that a node with no resources
 // checks the control plane's copy, except on a node that is retiring.
-func (l *link) LedgerLost() (lost bool, err error) {
-	err = l.withStore(func(s *store) error {
+func (n *linuxNode) LedgerLost() (lost bool, err error) {
+	err = n.withStore(func(s *store) error {
 		h, err := s.loadState()
 		if err != nil {
 			h = agent.PersistedState{} // an unreadable state does not show that the node is retiring
@@ -245,47 +245,47 @@ func (l *link) LedgerLost() (lost bool, err error) {
 }
 
 // Apply makes the machine match d.
-func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
+func (n *linuxNode) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
 	defer debug.FreeOSMemory() // the next apply is minutes away
 	liftMemoryLimit := limitMemory(d)
 	defer liftMemoryLimit()
 	if trigger == agent.TriggerCutOff {
-		closeEncryptedDisks := l.leaveQuorum()
+		closeEncryptedDisks := n.leaveQuorum()
 		defer closeEncryptedDisks()
-		defer l.clearEFIPartitions()
+		defer n.clearEFIPartitions()
 	}
 
-	r, err = l.applyAndMoveState(l.e.linuxMachine().DataDisks, func(s *store) (resource.Report, error) {
+	r, err = n.applyAndMoveState(n.e.linuxMachine().DataDisks, func(s *store) (resource.Report, error) {
 		// If the ledger of managed resources is lost, the agent only reverts to an earlier declaration.
 		// A revert may be the only way to reach the control plane and recover the ledger.
-		lostErr := l.checkLedger(s)
+		lostErr := n.checkLedger(s)
 		if lostErr != nil && trigger != resource.TriggerRevert {
 			return resource.Report{}, lostErr
 		}
-		w := agent.Work{Declaration: d, Names: l.e.templateValues(l.dir, d), Trigger: trigger, Version: api.Build}
-		r, err := s.applyAfterPatch(l.e, w)
+		w := agent.Work{Declaration: d, Names: n.e.templateValues(n.dir, d), Trigger: trigger, Version: api.Build}
+		r, err := s.applyAfterPatch(n.e, w)
 		if lostErr != nil {
 			// ledgerWasIntact stays set, so that checkLedger keeps failing until the ledger is recovered.
 			return r, lostErr
 		}
-		l.ledgerWasIntact = s.ledgerIntact()
+		n.ledgerWasIntact = s.ledgerIntact()
 		return r, err
 	})
-	r.Restarting = l.Updated()
+	r.Restarting = n.Updated()
 	if err != nil {
 		return r, err
 	}
 	if summary := r.Summary(); summary != "" {
-		l.Log(summary)
+		n.Log(summary)
 	}
 	return r, nil
 }
 
 // WouldChange reports whether a dry run of d finds anything other than as declared.
-func (l *link) WouldChange(d *resource.Declaration) bool {
+func (n *linuxNode) WouldChange(d *resource.Declaration) bool {
 	var r resource.Report
-	err := l.withStore(func(s *store) (err error) {
-		r, err = s.apply(l.e, agent.Work{Declaration: d, Names: l.e.templateValues(l.dir, d), DryRun: true})
+	err := n.withStore(func(s *store) (err error) {
+		r, err = s.apply(n.e, agent.Work{Declaration: d, Names: n.e.templateValues(n.dir, d), DryRun: true})
 		return err
 	})
 	if err != nil {
@@ -296,69 +296,69 @@ func (l *link) WouldChange(d *resource.Declaration) bool {
 
 // Updated reports whether the executable was replaced since the agent started. It always returns false
 // unless a supervisor would restart the agent.
-func (l *link) Updated() bool {
-	if l.program == nil {
+func (n *linuxNode) Updated() bool {
+	if n.program == nil {
 		return false
 	}
 	installed, err := ownProgram()
-	return err == nil && !os.SameFile(installed, l.program)
+	return err == nil && !os.SameFile(installed, n.program)
 }
 
 // MarkProven records that the booted image and the running agent version have reached the control plane.
 // A new image that is on trial then no longer falls back to the image on the disks. If a service manager
 // supervises the agent, its executable is saved as the version to roll back to after a failed update.
-func (l *link) MarkProven() error {
-	if l.image != "" {
-		if err := l.e.linuxMachine().LocalBoot.EndTrial(); err != nil {
-			l.Log("cannot cancel the fallback from this image: " + err.Error())
+func (n *linuxNode) MarkProven() error {
+	if n.image != "" {
+		if err := n.e.linuxMachine().LocalBoot.EndTrial(); err != nil {
+			n.Log("cannot cancel the fallback from this image: " + err.Error())
 		}
 	}
-	if l.program == nil {
+	if n.program == nil {
 		return nil
 	}
-	return saveProven(l.dir)
+	return saveProven(n.dir)
 }
 
-func (l *link) IsPackageManagerRunning() bool { return packages.New().IsRunning() }
+func (n *linuxNode) IsPackageManagerRunning() bool { return packages.New().IsRunning() }
 
-func (l *link) Reboot() error {
+func (n *linuxNode) Reboot() error {
 	if err := restoreBootOrder(); err != nil {
-		l.Log(err.Error())
+		n.Log(err.Error())
 	}
-	return l.e.linuxMachine().Restart()
+	return n.e.linuxMachine().Restart()
 }
 
-func (l *link) PowerOff() error { return l.e.linuxMachine().PowerOff() }
+func (n *linuxNode) PowerOff() error { return n.e.linuxMachine().PowerOff() }
 
 // Owned returns the entries of the ledger of owned resources.
-func (l *link) Owned() (all []resource.Owned, err error) {
-	err = l.withStore(func(s *store) error {
+func (n *linuxNode) Owned() (all []resource.Owned, err error) {
+	err = n.withStore(func(s *store) error {
 		all = s.ledger.All()
-		return l.checkLedger(s)
+		return n.checkLedger(s)
 	})
 	return all, err
 }
 
 // OwnedChanged reports whether the ledger's files were written, as by a local muster-host command. If such
 // a command still holds the lock, a later call reports the change, so that the main loop need not wait.
-func (l *link) OwnedChanged() bool {
-	writtenAt := state.LedgerWritten(l.dir)
-	if writtenAt.Equal(l.ledgerWritten) {
+func (n *linuxNode) OwnedChanged() bool {
+	writtenAt := state.LedgerWritten(n.dir)
+	if writtenAt.Equal(n.ledgerWritten) {
 		return false
 	}
-	d, err := state.Open(l.dir, 0) // only tests, without waiting, whether the lock is free
+	d, err := state.Open(n.dir, 0) // only tests, without waiting, whether the lock is free
 	if err != nil {
 		return false
 	}
 	d.Close()
-	l.ledgerWritten = writtenAt
+	n.ledgerWritten = writtenAt
 	return true
 }
 
 // RecoverOwned restores those entries of the control plane's copy of the ledger that are still accurate.
-func (l *link) RecoverOwned(remoteCopy []resource.Owned) (rejected []resource.Line, err error) {
-	err = l.withStore(func(s *store) error {
-		drivers, err := l.e.linuxMachine().Resources(s.dir.Originals())
+func (n *linuxNode) RecoverOwned(remoteCopy []resource.Owned) (rejected []resource.Line, err error) {
+	err = n.withStore(func(s *store) error {
+		drivers, err := n.e.linuxMachine().Resources(s.dir.Originals())
 		if err != nil {
 			return err
 		}
@@ -373,13 +373,13 @@ func (l *link) RecoverOwned(remoteCopy []resource.Owned) (rejected []resource.Li
 			return err
 		}
 		if len(remoteCopy) > 0 {
-			l.e.logf("the ledger of managed resources was lost; "+
+			n.e.logf("the ledger of managed resources was lost; "+
 				"the control plane's copy lists %d resources, of which %d were recovered", len(remoteCopy), restored)
 		}
 		for _, line := range rejected {
-			l.e.logf("%s is no longer managed: %s", line.Ref, line.Reason)
+			n.e.logf("%s is no longer managed: %s", line.Ref, line.Reason)
 		}
-		l.ledgerWasIntact = false
+		n.ledgerWasIntact = false
 		return s.ledger.Recovered()
 	})
 	return rejected, err
@@ -388,8 +388,8 @@ func (l *link) RecoverOwned(remoteCopy []resource.Owned) (rejected []resource.Li
 // checkLedger returns agent.ErrLost if the ledger of owned resources was intact and is
 // now damaged or missing. An apply would then own nothing, and sending the ledger would
 // overwrite the control plane's good copy.
-func (l *link) checkLedger(s *store) error {
-	if l.ledgerWasIntact && !s.ledgerIntact() {
+func (n *linuxNode) checkLedger(s *store) error {
+	if n.ledgerWasIntact && !s.ledgerIntact() {
 		return agent.ErrLost
 	}
 	return nil

@@ -53,77 +53,77 @@ func runInBackground(ctx context.Context, run func(context.Context)) (stop func(
 
 // startSubsystems starts the parts of the agent that run beside its main loop. The client tells them of each
 // apply and poll in the order of the result, and stops them in the reverse order.
-func (l *link) startSubsystems() []nodeclient.Subsystem {
-	ctx, m := l.ctx, l.e.linuxMachine()
-	l.inventoryRequests = make(chan chan struct{}, api.MaxOpenErasures)
-	l.erasures = erasejob.NewRunner(ctx, erasingMachine{l}, erasejob.DefaultInterval)
-	m.IsErasing = l.erasures.IsErasing
-	l.patches = patchjob.NewRunner(ctx, l.patch, l.Log)
-	l.logs = logstream.NewServer(ctx, driver.LogSources)
-	l.logs.Console = vm.Console
-	l.monitor = newMonitor(l.boot, m.DataDisks.DiskPresence)
-	l.monitor.runCommand = l.runModuleCommand
+func (n *linuxNode) startSubsystems() []nodeclient.Subsystem {
+	ctx, m := n.ctx, n.e.linuxMachine()
+	n.inventoryRequests = make(chan chan struct{}, api.MaxOpenErasures)
+	n.erasures = erasejob.NewRunner(ctx, erasingMachine{n}, erasejob.DefaultInterval)
+	m.IsErasing = n.erasures.IsErasing
+	n.patches = patchjob.NewRunner(ctx, n.patch, n.Log)
+	n.logs = logstream.NewServer(ctx, driver.LogSources)
+	n.logs.Console = vm.Console
+	n.monitor = newMonitor(n.boot, m.DataDisks.DiskPresence)
+	n.monitor.runCommand = n.runModuleCommand
 	all := []nodeclient.Subsystem{
-		l.startQuorum(),
-		nodeclient.Background(runInBackground(ctx, l.watchDiskKeys)),
-		nodeclient.Background(l.startGuests()),
-		nodeclient.Background(l.monitor.run(ctx)),
-		nodeclient.Background(l.monitor.tasks.start(ctx)),
-		nodeclient.Background(l.monitor.warnings.start(ctx, l.logs)),
-		nodeclient.Background(l.startScrubber()),
-		nodeclient.Background(l.stopEFIUpdater),
-		nodeclient.BurnIn(burnjob.NewRunner(ctx, l.e.burnInTools(), l.Log)),
-		nodeclient.Erasures(l.erasures),
-		nodeclient.Patches(l.patches),
-		monitoring{l: l},
-		machineStatus{l: l},
+		n.startQuorum(),
+		nodeclient.Background(runInBackground(ctx, n.watchDiskKeys)),
+		nodeclient.Background(n.startGuests()),
+		nodeclient.Background(n.monitor.run(ctx)),
+		nodeclient.Background(n.monitor.tasks.start(ctx)),
+		nodeclient.Background(n.monitor.warnings.start(ctx, n.logs)),
+		nodeclient.Background(n.startScrubber()),
+		nodeclient.Background(n.stopEFIUpdater),
+		nodeclient.BurnIn(burnjob.NewRunner(ctx, n.e.burnInTools(), n.Log)),
+		nodeclient.Erasures(n.erasures),
+		nodeclient.Patches(n.patches),
+		monitoring{node: n},
+		machineStatus{node: n},
 	}
 
 	// These watchers end with ctx. The real /sys/block sends no inotify events. It is watched because in a
 	// container an ordinary directory may replace it, which does send them.
-	l.disks.start(ctx, m.System, l.monitor.updates.Wake, l.wakeUnlessReturning, m.Dev, "/sys/block")
-	l.neighbors = m.WatchNeighbors(ctx)
-	startPackageWatcher(&l.packages, ctx, api.ParseImageRef(l.image).Name, l.wakeUnlessReturning)
+	n.disks.start(ctx, m.System, n.monitor.updates.Wake, n.wakeUnlessReturning, m.Dev, "/sys/block")
+	n.neighbors = m.WatchNeighbors(ctx)
+	startPackageWatcher(&n.packages, ctx, api.ParseImageRef(n.image).Name, n.wakeUnlessReturning)
 	return all
 }
 
 // wakeUnlessReturning wakes the main loop for the result of a slow check. Right after a start without
 // changes, the result waits for the end of the first poll, so that the node returns with one request.
-func (l *link) wakeUnlessReturning() {
-	if !l.contact.IsReturning() {
-		l.monitor.updates.Wake()
+func (n *linuxNode) wakeUnlessReturning() {
+	if !n.contact.IsReturning() {
+		n.monitor.updates.Wake()
 	}
 }
 
 // monitoring is the subsystem that keeps the monitor and the inventory in step with the applied declaration.
 type monitoring struct {
 	nodeclient.NoHooks
-	l *link
+	node *linuxNode
 }
 
 func (s monitoring) BeginApply(d *resource.Declaration, trigger string) func(resource.Report, error) {
-	l, dataDisks := s.l, s.l.e.linuxMachine().DataDisks
+	n, dataDisks := s.node, s.node.e.linuxMachine().DataDisks
 	availableBefore := dataDisks.DiskAvailability(declaredDisks(d))
 	return func(r resource.Report, _ error) {
-		l.monitor.setDeclaration(d, r)
-		l.monitor.tasks.setDeclaration(d, trigger)
-		l.monitor.warnings.setDeclaration(d)
-		l.services = serviceWatch{declared: agent.DeclaredUnits(d)}
-		l.reportDiskKeys(d)
+		n.monitor.setDeclaration(d, r)
+		n.monitor.tasks.setDeclaration(d, trigger)
+		n.monitor.warnings.setDeclaration(d)
+		n.services = serviceWatch{declared: agent.DeclaredUnits(d)}
+		n.reportDiskKeys(d)
 		// The monitor notices only what changes from now on, so a disk that came or went during the apply
 		// needs another apply.
 		if availableBefore != dataDisks.DiskAvailability(declaredDisks(d)) {
-			l.monitor.requestApplyFor(agent.TriggerDisk)
+			n.monitor.requestApplyFor(agent.TriggerDisk)
 		}
 		if slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.IsPoolMembership() }) {
-			l.inventory.makeDue() // the pool may have changed
+			n.inventory.makeDue() // the pool may have changed
 		}
 	}
 }
 
 func (s monitoring) AfterPoll(_ context.Context, p *nodeclient.Poll) {
 	if !p.Request.Busy { // the answer to a keepalive does not say whether the declaration is the newest
-		s.l.monitor.tasks.polled(p.Response, p.Err)
+		s.node.monitor.tasks.polled(p.Response, p.Err)
 	}
 }
 
@@ -131,14 +131,14 @@ func (s monitoring) AfterPoll(_ context.Context, p *nodeclient.Poll) {
 // policy's SSH keys on a machine that runs an image.
 type machineStatus struct {
 	nodeclient.NoHooks
-	l *link
+	node *linuxNode
 }
 
 func (s machineStatus) BeforePoll(p *nodeclient.Poll) {
-	p.Request.Image = s.l.image
-	p.Request.Load = s.l.meter.Measure()
-	if s.l.image != "" {
-		p.Request.SSHKeysDigest = api.SSHKeysDigest(s.l.e.linuxMachine().SSHKeys())
+	p.Request.Image = s.node.image
+	p.Request.Load = s.node.meter.Measure()
+	if s.node.image != "" {
+		p.Request.SSHKeysDigest = api.SSHKeysDigest(s.node.e.linuxMachine().SSHKeys())
 	}
 }
 
@@ -149,9 +149,9 @@ func (s machineStatus) AfterPoll(_ context.Context, p *nodeclient.Poll) {
 	if keys == nil {
 		return
 	}
-	if err := s.l.e.linuxMachine().SetSSHKeys(api.AuthorizedKeys(*keys)); err != nil {
-		s.l.Log(err.Error())
+	if err := s.node.e.linuxMachine().SetSSHKeys(api.AuthorizedKeys(*keys)); err != nil {
+		s.node.Log(err.Error())
 		return
 	}
-	s.l.Log("the boot policy now has " + api.Count(len(*keys), "SSH key"))
+	s.node.Log("the boot policy now has " + api.Count(len(*keys), "SSH key"))
 }
