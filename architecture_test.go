@@ -134,6 +134,7 @@ var mustNotLink = map[string][]string{
 var startsOwnGoroutines = []string{
 	"internal/sys/safego",
 	"internal/image/limited", // only in the second process, which a panic should end
+	"internal/sys/ctxtime",   // only in Clock.Go, which only the agent calls
 	"client",                 // it is public, and its timers only cancel requests
 }
 

@@ -57,7 +57,7 @@ func (s *store) addShared(w agent.Work) error {
 	return nil
 }
 
-// loadSharedVersions fills l.shared with the versions of the DNS zone and the overlay's peer list on disk.
+// loadSharedVersions fills n.shared with the versions of the DNS zone and the overlay's peer list on disk.
 // The contents are not kept in memory, because the peers of a large fleet take megabytes.
 func (n *linuxNode) loadSharedVersions(d *state.Dir) error {
 	n.shared = map[string]api.SharedVersion{}
