@@ -29,7 +29,7 @@ func TestOnlyNodesWaitInTheFleetQueue(t *testing.T) {
 		if first, second := queue.LongestWait(), queue.LongestWait(); first != ratelimit.TurnTimeout || second != 0 {
 			t.Errorf("the longest wait is %v, and then %v", first, second)
 		}
-		if w := send(a, "POST", "/v1/link/key", "node", ""); w.Code != 503 {
+		if w := send(a, "PUT", "/v1/link/services", "node", `{}`); w.Code != 503 {
 			t.Errorf("a small request without a turn: %d %s", w.Code, w.Body)
 		}
 		queue.Release("another node")
