@@ -58,7 +58,7 @@ func (l *link) startSubsystems() []nodeclient.Subsystem {
 	l.inventoryRequests = make(chan chan struct{}, api.MaxOpenErasures)
 	l.erasures = erasejob.NewRunner(ctx, erasingMachine{l}, erasejob.DefaultInterval)
 	m.IsErasing = l.erasures.IsErasing
-	l.patches = patchjob.NewRunner(ctx, l.patch, l.Log)
+	l.patches = patchjob.NewRunner(ctx, nodeclient.SystemClock{}, l.patch, l.Log)
 	l.logs = logstream.NewServer(ctx, driver.LogSources)
 	l.logs.Console = vm.Console
 	l.monitor = newMonitor(l.boot, m.DataDisks.DiskPresence)

@@ -13,14 +13,18 @@ import (
 // A Clock is the client's only source of time, randomness and concurrency, so that a simulation can run
 // the client deterministically.
 type Clock interface {
-	ctxtime.Clock
 	Moment() agent.Moment
 	Rand() float64 // in [0, 1)
+	// Sleep waits for d. If ctx ends first, it returns ctx's error.
+	Sleep(ctx context.Context, d time.Duration) error
+	// WithTimeout is context.WithTimeout by this clock.
+	WithTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc)
+	// Go calls run concurrently. The function stop cancels run's context, and waits for run to return.
+	Go(ctx context.Context, run func(context.Context)) (stop func())
 }
 
 // A SystemClock is a Clock that runs in real time.
 type SystemClock struct {
-	ctxtime.System
 	Boot   string               // identifies the machine's current boot
 	Uptime func() time.Duration // returns the time since that boot
 }
@@ -36,6 +40,22 @@ func (c SystemClock) Moment() agent.Moment {
 }
 
 func (SystemClock) Rand() float64 { return rand.Float64() }
+
+func (SystemClock) Sleep(ctx context.Context, d time.Duration) error { return ctxtime.Sleep(ctx, d) }
+
+func (SystemClock) WithTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, d)
+}
+
+func (SystemClock) Go(ctx context.Context, run func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() { run(ctx) })
+	return func() {
+		cancel()
+		running.Wait()
+	}
+}
 
 // A Waker interrupts the main loop's long poll or pause, because there is something to report or a reason
 // to apply the declaration. The zero value is ready to use, and it is safe for concurrent use.

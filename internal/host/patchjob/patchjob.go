@@ -12,7 +12,6 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/host/agent"
-	"muster.internal/internal/sys/ctxtime"
 )
 
 // A Func carries out a valid patch instruction. d is the machine's declaration, and may be nil. A Func
@@ -27,14 +26,12 @@ type ControlPlane interface {
 // A Runner carries out one patch instruction at a time. It saves nothing to disk, because the control plane
 // resends an instruction until it has received the result, and carrying one out twice is harmless.
 type Runner struct {
-	// Clock runs in real time, unless a simulation replaces it before it uses the runner.
-	Clock ctxtime.Clock
-
+	clock Clock
 	ctx   context.Context
 	patch Func
 	log   func(string)
 
-	changing ctxtime.Mutex                // held by an installation or an apply; it guards the next two fields
+	changing queuedLock                   // held by an installation or an apply; it guards the next two fields
 	faulty   []resource.Ref               // the resources that the last apply did not leave as declared
 	onApply  func(resource.Report, error) // set while an installation waits for an apply
 
@@ -45,15 +42,15 @@ type Runner struct {
 }
 
 // NewRunner returns a runner that stops reporting when ctx ends. It never interrupts a package manager.
-func NewRunner(ctx context.Context, patch Func, log func(string)) *Runner {
-	return &Runner{Clock: ctxtime.System{}, ctx: ctx, patch: patch, log: log}
+func NewRunner(ctx context.Context, clock Clock, patch Func, log func(string)) *Runner {
+	return &Runner{clock: clock, ctx: ctx, patch: patch, log: log}
 }
 
 // BeginApply must be called before d is applied. It waits until no package updates are being installed, and
 // keeps any installation from starting until the returned function is called with the apply's result.
 // Otherwise the apply would mistake a package that is being replaced for a missing one.
 func (r *Runner) BeginApply(d *resource.Declaration) (end func(resource.Report, error)) {
-	r.changing.Lock(r.Clock)
+	r.changing.Lock(r.clock)
 	r.SetDeclaration(d)
 	return func(report resource.Report, err error) {
 		defer r.changing.Unlock()
@@ -86,8 +83,8 @@ func (r *Runner) AwaitApply(request func()) (report resource.Report, err error) 
 	}
 	r.changing.Unlock()
 	request()
-	_ = r.Clock.Sleep(ctx, applyWait) // onApply ends the wait
-	r.changing.Lock(r.Clock)          // this waits for an apply that has begun
+	_ = r.clock.Sleep(ctx, applyWait) // onApply ends the wait
+	r.changing.Lock(r.clock)          // this waits for an apply that has begun
 	r.onApply = nil
 	return report, err
 }
@@ -127,7 +124,7 @@ func (r *Runner) Start(response api.LinkResponse, plane ControlPlane) {
 		r.declaration = response.Declaration
 	}
 	if r.newest == nil {
-		r.Clock.Go(context.Background(), func(context.Context) { r.run(response.Patch) }) // run watches r.ctx
+		r.clock.Go(context.Background(), func(context.Context) { r.run(response.Patch) }) // run watches r.ctx
 	}
 	r.newest = response.Patch
 }
@@ -150,7 +147,7 @@ func (r *Runner) run(i *api.PatchInstruction) {
 // running apply.
 func (r *Runner) carryOut(i api.PatchInstruction) (result api.PatchResult) {
 	if i.Stage == api.PatchInstall {
-		r.changing.Lock(r.Clock)
+		r.changing.Lock(r.clock)
 		defer r.changing.Unlock()
 	}
 	r.mu.Lock()
@@ -174,7 +171,7 @@ func (r *Runner) carryOut(i api.PatchInstruction) (result api.PatchResult) {
 // instruction. If the control plane rejects the result's content, it sends that rejection as the result.
 func (r *Runner) report(i *api.PatchInstruction, result api.PatchResult) {
 	var delay time.Duration
-	for r.Clock.Sleep(r.ctx, delay) == nil {
+	for r.clock.Sleep(r.ctx, delay) == nil {
 		delay = backoff.Next(delay, time.Second, 30*time.Second)
 		r.mu.Lock()
 		plane, replaced := r.plane, r.newest != i

@@ -10,8 +10,19 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/sys/ctxtime"
 	"muster.internal/internal/testbed"
 )
+
+// A bubbleClock runs in the time of the test's synctest bubble.
+type bubbleClock struct{}
+
+func (bubbleClock) Sleep(ctx context.Context, d time.Duration) error { return ctxtime.Sleep(ctx, d) }
+
+func (bubbleClock) Go(ctx context.Context, run func(context.Context)) (stop func()) {
+	go run(ctx)
+	return nil // a Runner never stops its goroutine
+}
 
 type planeFunc func(api.PatchResult) error
 
@@ -20,7 +31,7 @@ func (f planeFunc) LinkPatch(_ context.Context, r api.PatchResult) error { retur
 func TestRunner(t *testing.T) {
 	testbed.Synctest(t, func(t *testing.T) {
 		runs, results := make(chan api.PatchInstruction, 10), make(chan api.PatchResult, 10)
-		r := NewRunner(t.Context(), func(i api.PatchInstruction, _ *resource.Declaration) api.PatchResult {
+		r := NewRunner(t.Context(), bubbleClock{}, func(i api.PatchInstruction, _ *resource.Declaration) api.PatchResult {
 			runs <- i
 			return api.PatchResult{}
 		}, func(string) {})
@@ -52,7 +63,7 @@ func TestResultOfInstallationWaitsForApply(t *testing.T) {
 		results := make(chan api.PatchResult, 10)
 		plane := planeFunc(func(r api.PatchResult) error { results <- r; return nil })
 		var r *Runner
-		r = NewRunner(t.Context(), func(api.PatchInstruction, *resource.Declaration) api.PatchResult {
+		r = NewRunner(t.Context(), bubbleClock{}, func(api.PatchInstruction, *resource.Declaration) api.PatchResult {
 			report, err := r.AwaitApply(func() {})
 			if err != nil {
 				return api.PatchResult{Error: err.Error()}
