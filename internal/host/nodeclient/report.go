@@ -78,8 +78,11 @@ func (c *Client) upload(kind api.Document, digest string, send func() error) err
 	return err
 }
 
-// maxHealthInPoll is the size in bytes of the largest health report that fits in a poll.
-const maxHealthInPoll = api.MediumBodyLimit / 4
+// These keep a poll within the limits of api.OpLinkNext. A document that exceeds them is uploaded instead.
+const (
+	maxHealthInPoll   = 8 << 10 // bytes
+	maxServicesInPoll = 500
+)
 
 // describeSkipped returns the value of api.LinkPoll.Skipped.
 func (c *Client) describeSkipped() *api.SkippedUploads {
@@ -88,7 +91,13 @@ func (c *Client) describeSkipped() *api.SkippedUploads {
 		return nil
 	}
 	skipped := &api.SkippedUploads{Digests: digests, Starting: c.config.Contact.IsReturning()}
-	if digests[api.HealthDocument] == "" || c.uploads.of(api.HealthDocument).wasSent {
+	mayBeRenewal := func(kind api.Document) bool { return digests[kind] != "" && !c.uploads.of(kind).wasSent }
+	if mayBeRenewal(api.ServicesDocument) && len(c.documents.services.Running) <= maxServicesInPoll {
+		for _, service := range c.documents.services.Running {
+			skipped.ServicesStartedAt = append(skipped.ServicesStartedAt, service.StartedAt)
+		}
+	}
+	if !mayBeRenewal(api.HealthDocument) {
 		return skipped
 	}
 	if text, err := json.Marshal(c.documents.health); err == nil && len(text) <= maxHealthInPoll {
