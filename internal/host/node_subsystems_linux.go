@@ -58,7 +58,7 @@ func (n *linuxNode) startSubsystems() []nodeclient.Subsystem {
 	n.inventoryRequests = make(chan chan struct{}, api.MaxOpenErasures)
 	n.erasures = erasejob.NewRunner(ctx, erasingMachine{n}, erasejob.DefaultInterval)
 	m.IsErasing = n.erasures.IsErasing
-	n.patches = patchjob.NewRunner(ctx, n.patch, n.Log)
+	n.patches = patchjob.NewRunner(ctx, nodeclient.SystemClock{}, n.patch, n.Log)
 	n.logs = logstream.NewServer(ctx, driver.LogSources)
 	n.logs.Console = vm.Console
 	n.monitor = newMonitor(n.boot, m.DataDisks.DiskPresence)
