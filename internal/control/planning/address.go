@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/blueprint"
 )
 
 // A nodeAddress is the address at which other nodes can reach a node.
@@ -24,20 +25,16 @@ type nodeAddress struct {
 // address that several nodes share, as they do behind NAT, is assigned to none of them.
 func ResolveAddresses(nodes []FleetNode, target *api.Blueprint) []nodeAddress {
 	a := addressResolver{
-		nodes:       nodes,
-		reserved:    map[string]int{},
-		bySource:    map[string][]int{},
-		reported:    map[string][]int{},
-		targetOwner: map[string]string{},
+		nodes:     nodes,
+		reserved:  map[string]int{},
+		target:    target,
+		bySource:  map[string][]int{},
+		reports:   make([]string, len(nodes)),
+		reporters: make(map[string]int, len(nodes)),
 	}
 	for i := range nodes {
 		if nodes[i].State != api.NodeDecommissioned {
 			a.indexNode(i)
-		}
-	}
-	if target != nil {
-		for i := range target.Nodes {
-			a.targetOwner[target.Nodes[i].Address] = target.Nodes[i].ID
 		}
 	}
 	all := make([]nodeAddress, len(nodes))
@@ -51,11 +48,18 @@ func ResolveAddresses(nodes []FleetNode, target *api.Blueprint) []nodeAddress {
 
 // An addressResolver indexes the nodes by IP address. A node is given by its index in nodes.
 type addressResolver struct {
-	nodes       []FleetNode
-	reserved    map[string]int    // the node for which the address is reserved
-	bySource    map[string][]int  // the nodes that have connected from the address
-	reported    map[string][]int  // the nodes whose agents report the address
-	targetOwner map[string]string // the ID of the node that has the address in the target blueprint
+	nodes     []FleetNode
+	target    *api.Blueprint
+	reserved  map[string]int   // the node for which the address is reserved
+	bySource  map[string][]int // the nodes that have connected from the address
+	reports   []string         // the address that each node's agent reports
+	reporters map[string]int   // how many agents report the address
+}
+
+// hasInTarget reports whether the target blueprint gives the address to node i.
+func (a *addressResolver) hasInTarget(i int, address string) bool {
+	n := blueprint.FindNode(a.target, a.nodes[i].ID)
+	return n != nil && n.Address == address
 }
 
 // reportedAddress returns the routable address that the node's agent reported, or "".
@@ -75,15 +79,17 @@ func (a *addressResolver) indexNode(i int) {
 	for _, r := range n.OtherReserved {
 		a.reserved[r] = i
 	}
-	source, reported := routableAddress(n.SourceAddress), reportedAddress(n)
-	a.bySource[source] = append(a.bySource[source], i)
-	a.reported[reported] = append(a.reported[reported], i)
+	if source := routableAddress(n.SourceAddress); source != "" {
+		a.bySource[source] = append(a.bySource[source], i)
+	}
+	a.reports[i] = reportedAddress(n)
+	a.reporters[a.reports[i]]++
 }
 
 // resolve returns the address of node i, by the rules of ResolveAddresses.
 func (a *addressResolver) resolve(i int) nodeAddress {
 	n := &a.nodes[i]
-	reported := reportedAddress(n)
+	reported := a.reports[i]
 
 	// A node with several boot NICs has a reserved address for each. It uses the address of the NIC
 	// that it booted from, unless a network resource keeps the former address on a bond. Only the
@@ -94,7 +100,7 @@ func (a *addressResolver) resolve(i int) nodeAddress {
 		return nodeAddress{Addr: reported}
 	}
 	for _, r := range n.OtherReserved {
-		if a.targetOwner[r] == n.ID {
+		if a.hasInTarget(i, r) {
 			return nodeAddress{Addr: r}
 		}
 	}
@@ -133,11 +139,11 @@ func (a *addressResolver) disputeReason(i int, reported string) string {
 	case len(from) == 1:
 		return fmt.Sprintf("node %s connected from that address", a.nodes[from[0]].ID)
 	}
-	if len(a.reported[reported]) == 1 || a.targetOwner[reported] == a.nodes[i].ID {
+	if a.reporters[reported] == 1 || a.hasInTarget(i, reported) {
 		return ""
 	}
-	for _, o := range a.reported[reported] {
-		if a.nodes[o].ID != a.nodes[i].ID {
+	for o, address := range a.reports {
+		if o != i && address == reported {
 			return fmt.Sprintf("the agent of node %s reports the same address, and neither report can be verified", a.nodes[o].ID)
 		}
 	}
@@ -147,6 +153,9 @@ func (a *addressResolver) disputeReason(i int, reported string) string {
 // routableAddress returns the IP address in text, which may also have a port, if it is a global
 // unicast address. Otherwise it returns "".
 func routableAddress(text string) string {
+	if text == "" {
+		return ""
+	}
 	a, err := netip.ParseAddr(text)
 	if err != nil {
 		p, err := netip.ParseAddrPort(text)

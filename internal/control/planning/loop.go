@@ -23,7 +23,7 @@ const (
 	minPlanPause     = 400 * time.Millisecond // minimum pause, which batches related changes
 	planInterval     = 10 * time.Second       // replan this often even without a change
 	maxPlanPause     = 30 * time.Second       // upper bound on the pause
-	EvidenceInterval = time.Second            // replan this often while waiting for agents' health probes
+	EvidenceInterval = time.Second            // run a pass this often while waiting for agents' health probes
 	maxProbePause    = 2 * time.Second        // upper bound on the pause after asking agents for health probes
 
 	// The pause is one of these multiples of the time that reading and planning took.
@@ -52,14 +52,16 @@ type planLoop struct {
 	// publishing declarations, so that an operator's preview need not wait until they are published.
 	reading       sync.Mutex
 	reader        *FleetReader
+	input         inputMemory // of the current pass
 	planner       planner.Planner
 	renderer      *blueprint.Renderer // cached by cachedRenderer
 	rendererFor   *api.Blueprint      // the blueprint that renderer renders
 	links         []linkState         // agents' connection states in the last pass
+	plannedAt     time.Time           // when the last pass that was not skipped began to plan
 	took          time.Duration       // time the last pass spent reading and planning
 	targetChanged bool                // whether the last pass changed the target
 	// idleVersion is the FleetState.Version for which the last pass found nothing to do, or 0. While that
-	// version and the connection states stay the same, passes are skipped.
+	// version and the connection states stay the same, passes are skipped; see also isOutdated.
 	idleVersion int64
 
 	evidence evidenceTimer
@@ -112,6 +114,9 @@ func (s *Service) RunPlanner(ctx context.Context) error {
 	p := s.loop
 	p.Pass.Lock()
 	defer p.Pass.Unlock()
+	if _, due := s.NextPlan(); due {
+		p.replan = true // the caller may know that the last plan's wait is over
+	}
 	_, err := p.runAfter(ctx, anyPass)
 	return err
 }
@@ -144,6 +149,7 @@ func (p *planLoop) runPass(ctx context.Context) error {
 	}
 	if sameLinks && state.Version == p.idleVersion {
 		p.touchReport()
+		s.RequestProbes()
 		return nil
 	}
 	p.idleVersion = 0
@@ -177,7 +183,7 @@ func (p *planLoop) runPass(ctx context.Context) error {
 		p.idleVersion = 0
 		return err
 	}
-	if _, due := s.NextPlan(); busy || p.targetChanged || due {
+	if busy || p.targetChanged {
 		p.idleVersion = 0 // work remains, so the next pass must not be skipped
 	}
 	return nil
@@ -195,10 +201,12 @@ func (p *planLoop) publish(ctx context.Context, state FleetState) (busy bool, er
 // readFleet returns the fleet state with the agents' current connection states. sameLinks reports
 // whether the connection states are unchanged since the last pass.
 func (p *planLoop) readFleet(ctx context.Context) (state FleetState, sameLinks bool, err error) {
-	if _, due := p.service.NextPlan(); due || p.replan {
+	report, _ := p.service.LastPlan()
+	if p.replan || isOutdated(report, p.plannedAt, p.service.Now()) {
 		p.reader.Refresh()
 	}
-	state, err = p.reader.Read(ctx, p.service.Now())
+	// The previous pass has ended, and previews use a FleetState only while they hold p.reading.
+	state, err = p.reader.readInPlace(ctx, p.service.Now())
 	p.replan = false
 	p.readTo = p.reader.mark.Position
 	if err != nil {
@@ -209,6 +217,16 @@ func (p *planLoop) readFleet(ctx context.Context) (state FleetState, sameLinks b
 	}
 	sameLinks = p.refreshLinks(&state)
 	return state, sameLinks, nil
+}
+
+// isOutdated reports whether a plan that was made at plannedAt must be made again although the fleet has not
+// changed. Asking for health probes again needs no new plan, because each answer changes the fleet.
+func isOutdated(report api.PlanReport, plannedAt, now time.Time) bool {
+	age, hasDeadline := now.Sub(plannedAt).Abs(), !report.RetryAt.IsZero()
+	if len(report.Probes) > 0 && age >= planner.MaxEvidenceAge {
+		return true // the nodes are silent, and a new plan may ask others
+	}
+	return hasDeadline && (age >= planInterval || !now.Before(report.RetryAt))
 }
 
 // RequestProbes asks the agents that are connected to this replica for the health probes that the last
@@ -306,6 +324,7 @@ func (p *planLoop) planNext(ctx context.Context, state *FleetState, began time.T
 	// becomes too old, and late lists the nodes whose new answers are too old already.
 	expires, late := p.evidence.setLeeways(&in, state.Nodes, now)
 	b, report := p.planner.Plan(in)
+	p.plannedAt = now
 	if len(report.Probes) > 0 {
 		// Probe the nodes whose answers came too late again, even if this plan asks only other nodes. Older
 		// answers are accepted from such a node only once a second answer has shown that the delay persists.
@@ -351,17 +370,18 @@ func (p *planLoop) planNext(ctx context.Context, state *FleetState, began time.T
 	return nil
 }
 
+// buildInput returns the planner's input for the current pass. It overwrites its previous result.
 func (p *planLoop) buildInput(state FleetState) planner.Input {
-	return p.buildInputWith(state, p.cachedRenderer(state.Blueprint))
+	return p.buildInputWith(&p.input, state, p.cachedRenderer(state.Blueprint))
 }
 
 // buildInputWith returns the planner's input for state. r renders the target blueprint, and is nil if
 // there is none.
-func (p *planLoop) buildInputWith(state FleetState, r *blueprint.Renderer) planner.Input {
+func (p *planLoop) buildInputWith(memory *inputMemory, state FleetState, r *blueprint.Renderer) planner.Input {
 	// The planner measures the age of health probes against Input.CreatedAt, so round this time to the
 	// microsecond precision of that field.
 	now := p.timeOf(&state).Truncate(time.Microsecond)
-	in := p.reader.BuildInput(state, r, now)
+	in := p.reader.buildInputIn(memory, state, r, now)
 	in.Behind = p.service.Presence.Lag.Periods(p.service.Now())
 	return in
 }

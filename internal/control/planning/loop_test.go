@@ -3,6 +3,9 @@ package planning
 import (
 	"testing"
 	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/planner"
 )
 
 // The pause grows with planning time, is shorter while the target is changing, and is
@@ -35,6 +38,27 @@ func TestPassIsOverdue(t *testing.T) {
 		other.observe(c.last, 99, start.Add(time.Hour))
 		if other.isOverdue(start.Add(time.Hour), TakeoverDelay) {
 			t.Errorf("%s: overdue right after a sign of life", name)
+		}
+	}
+}
+
+func TestPlanIsOutdated(t *testing.T) {
+	planned := time.Unix(1e9, 0)
+	soon, late, probes := planned.Add(2*time.Second), planned.Add(time.Hour), []string{"n1"}
+	for name, c := range map[string]struct {
+		report api.PlanReport
+		after  time.Duration // the age at which the plan becomes outdated, or 0 for never
+	}{
+		"no wait":                    {api.PlanReport{}, 0},
+		"a near deadline":            {api.PlanReport{RetryAt: soon}, 2 * time.Second},
+		"a distant deadline":         {api.PlanReport{RetryAt: late}, planInterval},
+		"probes":                     {api.PlanReport{Probes: probes}, planner.MaxEvidenceAge},
+		"probes and a near deadline": {api.PlanReport{Probes: probes, RetryAt: soon}, 2 * time.Second},
+	} {
+		for age := time.Duration(0); age < time.Minute; age += time.Second {
+			if got := isOutdated(c.report, planned, planned.Add(age)); got != (c.after > 0 && age >= c.after) {
+				t.Errorf("%s: outdated after %v = %v", name, age, got)
+			}
 		}
 	}
 }

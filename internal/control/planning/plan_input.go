@@ -5,10 +5,8 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
-	"encoding/json"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -124,6 +122,8 @@ type FleetReader struct {
 	mark    db.WriteMark // the latest commit that the last read saw
 	fullAt  time.Time    // when every node was last read
 	refresh bool         // set by Refresh
+
+	overwrites bool // set during readInPlace
 }
 
 // FullReadInterval is how often a reader reads every node, in case the database was edited by hand.
@@ -167,6 +167,13 @@ func (f *FleetReader) Refresh() { f.refresh = true }
 // omits the nodes.
 func (f *FleetReader) Read(ctx context.Context, now time.Time) (state FleetState, err error) {
 	return f.readCached(ctx, now, false)
+}
+
+// readInPlace is like Read, but overwrites the nodes of the previous result, which must no longer be in use.
+func (f *FleetReader) readInPlace(ctx context.Context, now time.Time) (state FleetState, err error) {
+	f.overwrites = true
+	defer func() { f.overwrites = false }()
+	return f.Read(ctx, now)
 }
 
 // ReadAll is like Read, but always includes the nodes.
@@ -276,7 +283,7 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 	if err := f.updateNodes(r, state.Blueprint, writes); err != nil {
 		return err
 	}
-	state.Nodes = f.nodes.clone()
+	state.Nodes = f.nodes.clone(f.overwrites)
 	return loadExceptions(r, state.Nodes, f.nodes.indexByID)
 }
 
@@ -535,79 +542,4 @@ func loadExceptions(r *db.ReadTx, all []FleetNode, indexByID map[string]int) err
 		}
 	}
 	return err
-}
-
-// loadDisks fills in each node's disks that are in service or that the blueprint b still names. A disk's
-// hardware description never changes, so it is read once and cached in f.disks.
-func (f *FleetReader) loadDisks(r *nodeScope, all []FleetNode, indexByID map[string]int, b *api.Blueprint) error {
-	failing, err := store.FindFailingDisks(r)
-	if err != nil {
-		return err
-	}
-	var toLoad []string // the IDs of the disks whose whole row must be read
-	seen := map[string]bool{}
-	add := func(d api.NodeDisk) {
-		if i, exists := indexByID[d.NodeID]; exists {
-			// Health is set only for failing disks, because the planner asks only whether a disk is failing.
-			if len(failing) > 0 {
-				d.Health = failing[store.DiskKey{NodeID: d.NodeID, Identity: d.Disk.Identity()}].DiskHealth
-			}
-			all[i].Disks = append(all[i].Disks, d)
-		}
-	}
-	if err := r.Each(fleetDisksQuery, nil, func(scan db.Scan) error {
-		var d api.NodeDisk
-		var labels string
-		err := scan(&d.ID, &d.NodeID, &d.Policy, &d.State, &labels, &d.Member, &d.MissingSince, &d.ReplacedBy, &d.Encrypted)
-		if err != nil {
-			return err
-		}
-		seen[d.ID] = true
-		cached, isCached := f.disks[d.ID]
-		if !isCached {
-			toLoad = append(toLoad, d.ID)
-			return nil
-		}
-		d.Disk, d.CreatedAt = cached.Disk, cached.CreatedAt
-		if labels != "{}" {
-			if err := json.Unmarshal([]byte(labels), &d.Labels); err != nil {
-				return fmt.Errorf("disk %s: %w", d.ID, err)
-			}
-		}
-		add(d)
-		return nil
-	}); err != nil {
-		return err
-	}
-
-	// The query did not return decommissioned disks. They leave the cache, and are read again if the
-	// blueprint still names them.
-	for id, d := range f.disks {
-		if r.includes(d.NodeID) && !seen[id] {
-			delete(f.disks, id)
-		}
-	}
-	if b != nil {
-		for i := range b.Nodes {
-			for _, d := range b.Nodes[i].Disks {
-				if r.includes(b.Nodes[i].ID) && !seen[d.ID] {
-					toLoad = append(toLoad, d.ID)
-				}
-			}
-		}
-	}
-	for _, id := range toLoad {
-		d, err := store.FindDiskByID(r, id)
-		if err != nil {
-			return err
-		}
-		f.disks[id] = d
-		add(d)
-	}
-	if len(toLoad) > 0 {
-		for i := range all {
-			slices.SortFunc(all[i].Disks, func(a, b api.NodeDisk) int { return strings.Compare(a.ID, b.ID) })
-		}
-	}
-	return nil
 }

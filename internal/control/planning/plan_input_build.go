@@ -17,6 +17,24 @@ import (
 // BuildInput builds the planner input from a database snapshot with current connection
 // states. r renders the target blueprint and is nil if there is none.
 func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now time.Time) planner.Input {
+	return f.buildInputIn(new(inputMemory), state, r, now)
+}
+
+// An inputMemory holds the parts of a planner.Input that grow with the fleet. The planning loop uses the
+// same one for every plan, because collecting them as garbage would cost as much as planning.
+type inputMemory struct {
+	nodes []planner.Node
+	seen  []planner.Seen
+}
+
+// resized returns a slice of length n, in the memory of s if that suffices. The caller must set all elements.
+func resized[T any](s []T, n int) []T { return slices.Grow(s[:0], n)[:n] }
+
+// buildInputIn is like BuildInput, but overwrites the input that was last built in the same memory.
+func (f *FleetReader) buildInputIn(
+	memory *inputMemory, state FleetState, r *blueprint.Renderer, now time.Time,
+) planner.Input {
+	memory.nodes, memory.seen = resized(memory.nodes, len(state.Nodes)), resized(memory.seen, len(state.Nodes))
 	in := planner.Input{
 		Parent:      state.Blueprint,
 		ID:          state.NextBlueprintID,
@@ -26,7 +44,7 @@ func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now ti
 		Modules:     state.Modules,
 		Budget:      state.Budget,
 		Window:      windowStatus(state.Budget.Windows, now),
-		Nodes:       make([]planner.Node, len(state.Nodes)),
+		Nodes:       memory.nodes,
 		Secrets:     state.Secrets,
 		Cleaned:     map[string]bool{},
 		Lost:        state.Lost,
@@ -85,7 +103,8 @@ func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now ti
 		addClaims(n, node.Claims)
 		n.Boot.OtherWork = state.Obstacles[node.ID].Item.String()
 		if node.HasInventory {
-			n.Seen = f.cacheFor(node.ID).observed.Observe(r, node.ID, observedState(node, now))
+			n.Seen = &memory.seen[i]
+			*n.Seen = f.cacheFor(node.ID).observed.Observe(r, node.ID, observedState(node, now))
 			if node.Link != nil {
 				n.Seen.ZoneVersion = node.Link.Shared.Zone
 			}

@@ -85,19 +85,27 @@ type nodeRows struct {
 	byMAC     map[string]string // by MAC address, the ID of the node that its boot record belonged to at the last read
 	blueprint *api.Blueprint    // the target blueprint at the last read
 	retry     []string          // nodes to read again even if they have not changed
+
+	// The memory of the last result of clone.
+	copied      []FleetNode
+	copiedLinks []api.NodeLink
 }
 
 // clone returns a copy of the nodes for a FleetState. Each node's Link, its connection status, is copied
-// too, because the user of the FleetState modifies it.
-func (n *nodeRows) clone() []FleetNode {
-	all, links := slices.Clone(n.all), make([]api.NodeLink, len(n.all))
-	for i := range all {
-		if l := all[i].Link; l != nil {
-			links[i] = *l
-			all[i].Link = &links[i]
+// too, because the user of the FleetState modifies it. If overwrite is set, the copy takes the memory of the
+// previous one.
+func (n *nodeRows) clone(overwrite bool) []FleetNode {
+	if !overwrite {
+		n.copied, n.copiedLinks = nil, nil
+	}
+	n.copied, n.copiedLinks = append(n.copied[:0], n.all...), resized(n.copiedLinks, len(n.all))
+	for i := range n.copied {
+		if l := n.copied[i].Link; l != nil {
+			n.copiedLinks[i] = *l
+			n.copied[i].Link = &n.copiedLinks[i]
 		}
 	}
-	return all
+	return n.copied
 }
 
 // updateNodes brings the cached nodes up to date. It reads only the nodes that are affected by the database

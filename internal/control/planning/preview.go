@@ -169,5 +169,5 @@ func (s *Service) ReadInput(ctx context.Context, allNodes bool) (in planner.Inpu
 	if state.Blueprint != nil {
 		renderer = blueprint.NewRenderer(state.Blueprint)
 	}
-	return p.buildInputWith(state, renderer), undelivered, nil
+	return p.buildInputWith(new(inputMemory), state, renderer), undelivered, nil
 }

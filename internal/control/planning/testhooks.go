@@ -27,7 +27,9 @@ func (s *Service) StepForTest(ctx context.Context, now time.Time) error {
 func (s *Service) IsReplacedForTest() bool { return s.loop.replaced.Load() }
 
 // InputForTest returns the input that the planning loop would give the planner for a state of the fleet.
-func (s *Service) InputForTest(state FleetState) planner.Input { return s.loop.buildInput(state) }
+func (s *Service) InputForTest(state FleetState) planner.Input {
+	return s.loop.buildInputWith(new(inputMemory), state, s.loop.cachedRenderer(state.Blueprint))
+}
 
 // Counts holds the values of the service's counters.
 type Counts struct{ Stored, Discarded, Rows, Takeovers int }

@@ -12,24 +12,28 @@ import (
 // run it on every plan.
 func Lint(b *api.Blueprint) []string { return lint(b, true) }
 
-// LintPlanned is like Lint, but does not render the nodes' declarations. Rendering is most of the
-// cost, and the planner has already rendered and validated each declaration that it changed.
+// LintPlanned is like Lint, but does not validate the modules or render the nodes' declarations. That is most
+// of the cost, and the planner has already validated each module that it added and each declaration that it changed.
 func LintPlanned(b *api.Blueprint) []string { return lint(b, false) }
 
-// lint returns the inconsistencies of b, sorted. If render is true, it also renders each node's
-// declaration.
+// lint returns the inconsistencies of b, sorted. If render is true, it also validates each module and
+// renders each node's declaration.
 func lint(b *api.Blueprint, render bool) []string {
+	placements := 0
+	for i := range b.Nodes {
+		placements += len(b.Nodes[i].Placements)
+	}
 	l := &linter{
 		b:          b,
 		r:          NewRenderer(b),
-		ids:        map[string]*api.BlueprintPlacement{},
-		names:      map[string]string{},
+		ids:        make(map[string]*api.BlueprintPlacement, placements),
+		names:      make(map[string]string, placements),
 		firsts:     map[string]string{},
 		used:       usedVersions(b),
 		twoPerNode: map[key]bool{},
 	}
-	l.checkModules()
-	addresses := map[string]string{}
+	l.checkModules(render)
+	addresses := make(map[string]string, len(b.Nodes))
 	for i := range b.Nodes {
 		n := &b.Nodes[i]
 		if i > 0 && b.Nodes[i-1].ID >= n.ID {
@@ -75,11 +79,14 @@ func (l *linter) addFinding(format string, args ...any) {
 	l.found = append(l.found, fmt.Sprintf(format, args...))
 }
 
-func (l *linter) checkModules() {
+func (l *linter) checkModules(validate bool) {
 	for i := range l.b.Modules {
 		m := &l.b.Modules[i]
 		if i > 0 && compareModules(&l.b.Modules[i-1], m) >= 0 {
 			l.addFinding("module %s version %d is out of order or duplicated", m.Name, m.Version)
+		}
+		if !validate {
+			continue
 		}
 		for _, err := range m.Validate() {
 			l.addFinding("module %s: %v", m.Name, err)

@@ -2,6 +2,7 @@ package blueprint
 
 import (
 	"cmp"
+	"reflect"
 	"strconv"
 
 	"muster.internal/api"
@@ -48,6 +49,20 @@ func placedOverlay(b *api.Blueprint) *module.Overlay {
 		}
 	}
 	return nil
+}
+
+// hasSamePeers reports whether peerEntries is sure to return the same for a and b. It compares the nodes'
+// members by pointer, because a blueprint shares the unchanged ones with its parent.
+func hasSamePeers(a, b *api.Blueprint) bool {
+	if len(a.Nodes) != len(b.Nodes) || !reflect.DeepEqual(placedOverlay(a), placedOverlay(b)) {
+		return false
+	}
+	for i := range a.Nodes {
+		if a.Nodes[i].ID != b.Nodes[i].ID || a.Nodes[i].Overlay != b.Nodes[i].Overlay {
+			return false
+		}
+	}
+	return true
 }
 
 // peerEntries returns the WireGuard [Peer] section of each peer, by node ID. AllowedIPs holds only

@@ -113,10 +113,11 @@ func (p *plan) findServers() {
 		}
 	}
 	var ttl time.Duration
-	z.servers, z.maxWait = nil, 0
+	z.servers, z.maxWait = z.servers[:0], 0
 	for _, name := range sortedKeys(names) {
 		mod := p.moduleStates[name]
 		z.desired = z.desired || mod.desired != nil && mod.desired.DNS != nil
+		z.servers = slices.Grow(z.servers, len(mod.placements))
 		for _, r := range mod.placements {
 			_, pl := p.resolve(r)
 			if m := p.versions[versionKey{name, pl.Version}]; m != nil && m.DNS != nil && pl.Declared() {

@@ -83,7 +83,7 @@ type ObserveCache struct {
 // Observe returns the observed state of a node's placements in the blueprint of r. It recognizes
 // unchanged input by comparing pointers, so neither blueprints nor reports may be modified. The
 // lists and maps in the result are shared with the cache.
-func (c *ObserveCache) Observe(r *blueprint.Renderer, nodeID string, observed Observed) *Seen {
+func (c *ObserveCache) Observe(r *blueprint.Renderer, nodeID string, observed Observed) Seen {
 	var planned api.BlueprintNode
 	if n := r.Node(nodeID); n != nil {
 		planned = *n
@@ -102,7 +102,7 @@ func (c *ObserveCache) Observe(r *blueprint.Renderer, nodeID string, observed Ob
 			s.Placements[i].Outdated = true
 		}
 	}
-	return &s
+	return s
 }
 
 // isValid reports whether everything that compareReports reads is the same as for the cached result.

@@ -120,13 +120,8 @@ func (p *plan) assignOverlayAddresses() {
 	// The module's requirements include an overlay address, so check them on a copy without the overlay.
 	withoutOverlay := *m
 	withoutOverlay.Overlay = nil
-	taken := map[string]bool{}
+	var taken map[string]bool // nil until a node needs an address
 	isFull := false
-	for i := range p.nodes {
-		if o := p.nodes[i].planned.Overlay; o != nil {
-			taken[o.Address] = true
-		}
-	}
 	for i := range p.nodes {
 		n := &p.nodes[i]
 		if n.hasAddressIn(m.Overlay) || !p.suitsOverlay(n, &withoutOverlay) {
@@ -136,6 +131,9 @@ func (p *plan) assignOverlayAddresses() {
 		if !overlaykey.IsPublicKey(n.input.OverlayKey) || inNetwork(n.planned.Address, m.Overlay) {
 			p.reportNote(about, overlayNotJoined, n.title(), n.overlayRequirement(m))
 			continue
+		}
+		if taken == nil {
+			taken = p.overlayAddresses()
 		}
 		address := ""
 		if !isFull {
@@ -152,6 +150,17 @@ func (p *plan) assignOverlayAddresses() {
 		p.lastOverlayAddress = address
 		p.reportDone(about, overlayAddressAssigned, n.title(), address)
 	}
+}
+
+// overlayAddresses returns the set of the overlay addresses that nodes have.
+func (p *plan) overlayAddresses() map[string]bool {
+	taken := make(map[string]bool, len(p.nodes))
+	for i := range p.nodes {
+		if o := p.nodes[i].planned.Overlay; o != nil {
+			taken[o.Address] = true
+		}
+	}
+	return taken
 }
 
 // suitsOverlay reports whether node n is trusted, has an agent that has reported, and meets the
@@ -187,12 +196,7 @@ func (n *node) mayPeer() bool {
 // rollout does not change the list with each batch of nodes.
 func (p *plan) updateOverlayPeers() {
 	desired := p.desiredOverlay()
-	holders := map[string]*node{} // by public key
-	for i := range p.nodes {
-		if o := p.nodes[i].planned.Overlay; o != nil && o.PublicKey != "" {
-			holders[o.PublicKey] = &p.nodes[i]
-		}
-	}
+	holders := p.keyHolders()
 	p.setOverlayMembers(func(n *node) api.OverlayMember {
 		member := *n.planned.Overlay
 		m := p.placedOverlay(&n.planned)
@@ -218,6 +222,27 @@ func (p *plan) updateOverlayPeers() {
 		}
 		return member
 	})
+}
+
+// keyHolders maps each public key in use to its node. The map is needed only to check a key that has changed,
+// so it is nil if there is none.
+func (p *plan) keyHolders() map[string]*node {
+	anyNewKey := false
+	for i := range p.nodes {
+		if n := &p.nodes[i]; n.input != nil && n.planned.Overlay != nil {
+			anyNewKey = anyNewKey || n.input.OverlayKey != n.planned.Overlay.PublicKey
+		}
+	}
+	if !anyNewKey {
+		return nil
+	}
+	holders := make(map[string]*node, len(p.nodes))
+	for i := range p.nodes {
+		if o := p.nodes[i].planned.Overlay; o != nil && o.PublicKey != "" {
+			holders[o.PublicKey] = &p.nodes[i]
+		}
+	}
+	return holders
 }
 
 // acceptsOverlayKey reports whether node n has reported a new, valid key that may take effect now.
@@ -260,7 +285,7 @@ func (p *plan) setOverlayMembers(next func(*node) api.OverlayMember) {
 		default:
 			p.reportDone(about, overlayEndpointChanged, n.title(), cmp.Or(after.Endpoint, "no address"))
 		}
-		n.planned.Overlay, n.changed = &after, true
+		n.planned.Overlay, n.changed = new(after), true
 		if before.PublicKey != after.PublicKey && p.declaresOverlay(n) { // the node's declaration contains its own key
 			n.bumpGeneration()
 		}

@@ -142,7 +142,7 @@ func TestStopIsReadBack(t *testing.T) {
 		if c.outcome != "" {
 			report.Lines = []resource.Line{{Ref: service, Outcome: c.outcome}}
 		}
-		f.node("n1").Seen = new(planner.ObserveCache).Observe(r, "n1", planner.Observed{Report: report, Own: c.own, Owned: []planner.Owned{{Ref: "file:/etc/app"}, {Ref: service, Stopped: c.ledger}}})
+		f.node("n1").Seen = new(new(planner.ObserveCache).Observe(r, "n1", planner.Observed{Report: report, Own: c.own, Owned: []planner.Owned{{Ref: "file:/etc/app"}, {Ref: service, Stopped: c.ledger}}}))
 		b, plan := planner.Plan(f.input())
 		health := planner.Health(f.input()).Placements[f.on("app", "n1").ID].Health
 		if (b.Nodes[0].State == api.NodeQuiesced) != c.stopped || (health == api.HealthStopped) != c.stopped {
