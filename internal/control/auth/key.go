@@ -211,14 +211,9 @@ func (s *Service) AuthenticateNode(ctx context.Context, now time.Time, nodeID, k
 	if err != nil {
 		return c, err
 	}
-	keyNode, err := s.NodeForKey(ctx, c)
-	if err != nil {
-		return api.Caller{}, err
-	}
-	if keyNode == "" || keyNode != nodeID {
+	if c.NodeID == "" || c.NodeID != nodeID {
 		return api.Caller{}, Unauthenticated()
 	}
-	c.NodeID = nodeID
 	return c, nil
 }
 
@@ -236,7 +231,7 @@ func (s *Service) NodeForKey(ctx context.Context, c api.Caller) (nodeID string, 
 
 // authenticateKey returns the caller for a key ID, and when the presented secret expires, or nil if
 // it never does. givenHash is the hash of that secret. It is nil if the caller has instead shown a
-// certificate that was issued for the key.
+// certificate that was issued for the key. In that case the caller's NodeID is that of the key's node, if any.
 func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string, givenHash []byte, source string) (c api.Caller, until *time.Time, err error) {
 	err = s.Snapshot(ctx, "authenticating", func(r *db.ReadTx) error {
 		k, found, err := db.Get[keyRow](r, keyByIDQuery, id)
@@ -268,6 +263,10 @@ func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string,
 			return Unauthenticated()
 		}
 		c = api.Caller{KeyID: k.ID, Scope: k.Scope, ServerUUID: k.ServerUUID, Source: source}
+		if givenHash == nil && k.Scope == api.ScopeAgent {
+			_, err := r.Get(nodeOfKeyQuery, []any{c.ServerUUID, c.KeyID}, &c.NodeID)
+			return err
+		}
 		if k.Scope != api.ScopeBooter && k.Scope != api.ScopeURenroll {
 			return nil
 		}

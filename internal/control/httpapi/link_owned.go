@@ -49,9 +49,12 @@ func (ownedRequest) Schema(r huma.Registry) *huma.Schema {
 
 func (ownedResponse) Schema(r huma.Registry) *huma.Schema { return ownedRequest{}.Schema(r) }
 
-// marshalBody encodes a response. It writes the list of an ownedResponse directly, because encoding/json
-// would make a copy of that large list.
+// marshalBody encodes a response. It writes a node's report and the list of an ownedResponse directly, because
+// encoding/json would make a copy of those large documents.
 func marshalBody(w io.Writer, v any) error {
+	if report, ok := v.(api.NodeReport); ok {
+		return writeNodeReport(w, report)
+	}
 	owned, ok := v.(ownedResponse)
 	if !ok {
 		return huma.DefaultJSONFormat.Marshal(w, v)

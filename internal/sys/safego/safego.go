@@ -40,9 +40,22 @@ func OnDone(ctx context.Context, f func()) (stop func() bool) {
 // that lives long. Otherwise it is like a plain call: a panic in f continues in the caller.
 func OnOwnStack(f func()) {
 	// Pull switches to the goroutine and back directly, which is cheaper than waking another thread.
-	next, stop := iter.Pull(func(func(struct{}) bool) { f() })
+	next, stop := iter.Pull(func(func(struct{}) bool) {
+		growStack(0)
+		f()
+	})
 	defer stop()
 	next()
+}
+
+// growStack makes the runtime enlarge a new goroutine's stack to 16 KiB. That is cheap while the stack is
+// empty. Later, each doubling would have to adjust every frame. The argument i and the result only keep the
+// compiler from removing the array.
+//
+//go:noinline
+func growStack(i int) byte {
+	var frame [10 << 10]byte
+	return frame[i]
 }
 
 // Do calls f, and returns an error only if f panics. The panic has then been logged and counted, so
