@@ -70,13 +70,23 @@ func (q *Poll) answerKeepalive(ctx context.Context) (a api.LinkResponse, err err
 }
 
 // checkpointFor returns the signed checkpoint of the audit log to send with a response. If the response tells
-// the node to change something, the checkpoint must include the latest audit entry. If the database is later
+// the node to change something, the checkpoint must include that change's audit entry. If the database is later
 // restored from a backup that lacks the change, the node's checkpoint then reveals the loss.
-func (s *Service) checkpointFor(ctx context.Context, a api.LinkResponse) (string, error) {
-	if a.HasNews() {
-		return s.History.Checkpoint(ctx)
+func (q *Poll) checkpointFor(ctx context.Context, a api.LinkResponse) (string, error) {
+	switch history := q.service.History; {
+	case hasOwnNews(a):
+		return history.Checkpoint(ctx)
+	case len(a.Shared) > 0: // the whole fleet gets this update, and shares one read
+		return history.CheckpointSince(ctx, q.service.shared.view.Load().loadedAt)
+	default:
+		return history.RecentCheckpoint(ctx)
 	}
-	return s.History.RecentCheckpoint(ctx)
+}
+
+// hasOwnNews reports whether a response has news other than updates of the DNS zone or the overlay's peers.
+func hasOwnNews(a api.LinkResponse) bool {
+	a.Shared = nil
+	return a.HasNews()
 }
 
 // withTime adds the control plane's time to a response that has log requests. Each request carries a ticket
@@ -97,6 +107,7 @@ type Poll struct {
 	handle  *presence.Poll
 
 	wasChecked     bool            // Check has run before, so the agent's state as given in the request may be outdated
+	isIdle         bool            // the last Check found nothing, and only an audited change can alter that; see idleCache
 	rebootWaits    bool            // the last Check withheld the command to reboot after a drain
 	sharedOutdated <-chan struct{} // closed once the DNS zone or the overlay's peer list has changed since the last Check
 	missedTurn     bool            // the last checkInTurn got no turn in the queue, and so did not call Check
@@ -194,6 +205,10 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 			return a, false, err
 		}
 	}
+
+	// A node with a quorum assignment is never idle, because not every change of an assignment is audited.
+	mayChange := n.hasWork || n.LogsRequested || n.QuorumVersion != ""
+	q.isIdle = !mayChange && !hasOwnNews(a)
 
 	// Commands that were delivered before do not end the poll, unless the agent may have missed a response.
 	unseen := a

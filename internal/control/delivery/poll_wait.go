@@ -9,6 +9,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/ratelimit"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // LinkNext waits until there is a newer declaration or a command for the node, or the
@@ -45,7 +46,7 @@ type longPoll struct {
 	timeout      *time.Timer
 	endsAt       time.Time
 
-	ended         bool // the next check is the last
+	ended         bool // the poll's time is up, or a replica was added
 	sharedChanged bool // the last Wait ended because the DNS zone or the overlay's peer list had changed
 }
 
@@ -73,7 +74,7 @@ func (w *longPoll) Advance(ctx context.Context) (a api.LinkResponse, done bool, 
 		}
 	}
 	if err == nil {
-		a.Checkpoint, err = op.checkpointFor(ctx, a)
+		a.Checkpoint, err = w.poll.checkpointFor(ctx, a)
 	}
 	a, err = retryIfStopping(ctx, op.withTime(a), err)
 	return a, true, err
@@ -106,7 +107,7 @@ func (w *longPoll) subscribe(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	wait := linkWait + rand.N(10*time.Second)
+	wait := ctxtime.Align(linkWait + time.Second + rand.N(9*time.Second))
 	if w.request.Shared.Error != "" {
 		wait = sharedRetryWait
 	}
@@ -124,12 +125,13 @@ func (w *longPoll) check(ctx context.Context) (done bool, err error) {
 		}
 	}
 	q, a := w.poll, &w.latest
-	// A new DNS zone or list of peers wakes every poll of the fleet, so that case is answered from memory,
-	// and the agent's next poll fetches any other updates. A response with commands needs a new query,
-	// because they may have been completed during the wait.
-	if w.sharedChanged && len(a.Commands) == 0 && a.Patch == nil {
+	// The end of the poll's time, a new DNS zone and a new list of peers happen to every poll of the fleet,
+	// so they are answered from memory, and the agent's next poll fetches any other updates. A response with
+	// commands needs a new query, because they may have been completed during the wait.
+	hasCommands := len(a.Commands) > 0 || a.Patch != nil
+	if (w.sharedChanged || w.ended) && !hasCommands {
 		a.Shared = q.sharedUpdates()
-		return len(a.Shared) > 0, nil
+		return len(a.Shared) > 0 || w.ended, nil
 	}
 	var hasUpdate bool
 	if *a, hasUpdate, err = q.checkInTurn(ctx, w.endsAt); err != nil {
