@@ -195,3 +195,41 @@ func TestStatusIsCachedWhileNothingChanges(t *testing.T) {
 		t.Errorf("after the clock was set back: as of %v, want %v", s.AsOf, f.Now())
 	}
 }
+
+func TestWaitingPlanIsNotRepeatedWithoutAChange(t *testing.T) {
+	t.Parallel()
+	ctx, clock := t.Context(), &Clock{Start: time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)}
+	c := Must[*control.Control](t)(control.Open(ctx, control.Config{Budget: &api.Budget{}, Dir: MigratedDir(t), Now: clock.Now}))
+	defer c.Close()
+	const text = `{"module": "web", "version": 1, "place": {"replicas": 1}, "resources": [{"file": {"path": "/x", "content": "x"}}]}`
+	m := Must[module.Module](t)(module.Parse("web", []byte(text)))
+	if _, err := c.As(api.Caller{Operator: "ada", Role: api.Admin}).AddModule(ctx, api.AddModuleRequest{Module: m}); err != nil {
+		t.Fatal(err)
+	}
+	node := EnrollNode(t, c)
+	poll, err := c.Core.Presence.BeginPoll(c.Core.Now, node, api.LinkPoll{}, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer poll.End()
+	countPlans := func() uint64 { // in five runs of the background task
+		before := c.Planning.PlanCount()
+		for range 5 {
+			if err := c.Planning.StepForTest(ctx, time.Now()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		return c.Planning.PlanCount() - before
+	}
+	countPlans()
+
+	c.Planning.SetReportForTest(api.PlanReport{Probes: []string{node}, RetryAt: clock.Now().Add(2 * time.Second)})
+	clock.Advance(time.Second)
+	if got := countPlans(); got != 0 || !poll.TakeProbeRequest() {
+		t.Errorf("before the deadline: %d plans, want none and a request for a probe", got)
+	}
+	clock.Advance(time.Second)
+	if got := countPlans(); got != 1 {
+		t.Errorf("at the deadline: %d plans, want 1", got)
+	}
+}
