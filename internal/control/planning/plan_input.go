@@ -29,7 +29,9 @@ var (
 	fleetNodesQuery = defineNodeQuery("fleet/nodes", "node_id", `
 SELECT `+store.NodeColumns+`, policy_seq FROM nodes WHERE state <> 'decommissioned' AND %s`)
 	fleetRegistrationsQuery = defineNodeQuery("fleet/registrations", "server_uuid", `
-SELECT server_uuid, state, rev, source, refreshed_at, disk_layout FROM registrations WHERE node_id <> '' AND %s`)
+SELECT server_uuid, state, rev, source, refreshed_at, disk_layout,
+ COALESCE(y.cpus, 0), COALESCE(y.memory_mib, 0), COALESCE(y.root_mib, 0), COALESCE(y.illumos, FALSE)
+FROM registrations LEFT JOIN sysinfos y USING (server_uuid) WHERE node_id <> '' AND %s`)
 	fleetAddressesQuery = defineNodeQuery("fleet/addresses", "server_uuid", `
 SELECT mac, server_uuid, address FROM boot_records WHERE server_uuid <> '' AND %s ORDER BY mac`)
 	fleetDisksQuery = defineNodeQuery("fleet/disks", "node_id", `
@@ -393,14 +395,16 @@ func (f *FleetReader) loadRegistrations(r *nodeScope, all []FleetNode) error {
 		all[i].InitrdOnlyImage = images[uuid]
 	}
 
-	var outdated []int // the nodes whose registration has changed since it was cached
-	if err := r.Each(fleetRegistrationsQuery, nil, func(scan db.Scan) error {
+	return r.Each(fleetRegistrationsQuery, nil, func(scan db.Scan) error {
 		var uuid, source string
 		var state api.RegistrationState
 		var rev int64
 		var refreshed *time.Time
 		var layout *string
-		if err := scan(&uuid, &state, &rev, &source, &refreshed, &layout); err != nil {
+		var facts inventory.Facts
+		err := scan(&uuid, &state, &rev, &source, &refreshed, &layout,
+			&facts.CPUs, &facts.MemoryMiB, &facts.RootMiB, &facts.Illumos)
+		if err != nil {
 			return err
 		}
 		i, exists := indexByUUID[uuid]
@@ -419,33 +423,11 @@ func (f *FleetReader) loadRegistrations(r *nodeScope, all []FleetNode) error {
 		if err != nil {
 			return fmt.Errorf("registration %s: %w", uuid, err)
 		}
-		cached.registrationRev, cached.reported.Capacity = rev, capacity
-		outdated = append(outdated, i)
+		capacity.CPUs, capacity.MemoryMiB = facts.CPUs, facts.MemoryMiB
+		capacity.PoolMiB = cmp.Or(capacity.PoolMiB, facts.RootMiB)
+		cached.registrationRev, cached.reported.Capacity, cached.reported.Illumos = rev, capacity, facts.Illumos
 		return nil
-	}); err != nil {
-		return err
-	}
-
-	// The inventories are large, so they are read and parsed only for the changed registrations.
-	for _, i := range outdated {
-		document := ""
-		found, err := r.Get(store.SysinfoQuery, []any{all[i].ServerUUID}, &document)
-		if err != nil {
-			return err
-		}
-		if !found {
-			continue
-		}
-		facts, err := inventory.Parse([]byte(document))
-		if err != nil {
-			continue // the parse error was reported when the inventory was received
-		}
-		reported := &f.cacheFor(all[i].ID).reported
-		reported.Illumos = facts.Illumos
-		reported.Capacity.CPUs, reported.Capacity.MemoryMiB = facts.CPUs, facts.MemoryMiB
-		reported.Capacity.PoolMiB = cmp.Or(reported.Capacity.PoolMiB, facts.RootMiB)
-	}
-	return nil
+	})
 }
 
 // cacheFor returns a node's cache entry, creating it if necessary.

@@ -24,8 +24,9 @@ var (
 SELECT server_uuid, code_used FROM registrations WHERE code_used = $1 LIMIT 1`)
 	registrationByPollQuery = db.Define("registrations/by-poll", `SELECT server_uuid, poll_hash FROM registrations WHERE poll_hash = $1`)
 	setSysinfoQuery         = db.Define("sysinfos/set", `
-INSERT INTO sysinfos (server_uuid, document) VALUES ($1, $2)
-ON CONFLICT (server_uuid) DO UPDATE SET document = excluded.document, refresh_digest = NULL, refresh_seq = NULL`)
+INSERT INTO sysinfos (server_uuid, cpus, memory_mib, root_mib, illumos, document) VALUES ($1, $2, $3, $4, $5, $6)
+ON CONFLICT (server_uuid) DO UPDATE SET cpus = excluded.cpus, memory_mib = excluded.memory_mib, root_mib = excluded.root_mib,
+ illumos = excluded.illumos, document = excluded.document, refresh_digest = NULL, refresh_seq = NULL`)
 	setRefreshDigestQuery = db.Define("sysinfos/set-refresh", `
 UPDATE sysinfos SET refresh_digest = $2, refresh_seq = (SELECT seq FROM registrations WHERE server_uuid = $1) WHERE server_uuid = $1`)
 
@@ -304,7 +305,8 @@ func saveSysinfo(t *store.Tx, m *store.Machine, info store.Sysinfo) error {
 	if len(info.Redacted) == 0 {
 		return nil
 	}
-	if _, err := t.Exec(setSysinfoQuery, m.UUID, string(info.Redacted)); err != nil {
+	f := &info.Facts
+	if _, err := t.Exec(setSysinfoQuery, m.UUID, f.CPUs, f.MemoryMiB, f.RootMiB, f.Illumos, string(info.Redacted)); err != nil {
 		return err
 	}
 	return hardware.SaveCollection(t, m, api.SourceSysinfo, inventory.HardwareOf(info.Facts))

@@ -16,7 +16,7 @@ import (
 
 // CanJoinQuorumSQL is the SQL condition, on a row of nodes, that the node does not run SmartOS. On
 // SmartOS, the agent can neither be a member of a trust quorum nor format a disk.
-const CanJoinQuorumSQL = `COALESCE((SELECT y.document FROM sysinfos y WHERE y.server_uuid = nodes.server_uuid), '') NOT LIKE '%"System Type"%"SunOS"%'`
+const CanJoinQuorumSQL = `NOT EXISTS (SELECT 1 FROM sysinfos y WHERE y.server_uuid = nodes.server_uuid AND y.illumos)`
 
 // AwaitsQuorumSQL is the SQL condition, on a row of nodes, that the node must still join a trust
 // quorum before it enters service.

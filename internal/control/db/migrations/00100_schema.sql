@@ -363,6 +363,11 @@ CREATE TABLE sysinfos (
     server_uuid    text PRIMARY KEY REFERENCES registrations (server_uuid),
     refresh_digest bytea,  -- of the refresh that brought it, if all of that was accepted
     refresh_seq    bigint, -- the registration's seq after that refresh
+    -- The next four columns repeat the facts in the document that planning needs for every node.
+    cpus           bigint NOT NULL DEFAULT 0,
+    memory_mib     bigint NOT NULL DEFAULT 0,
+    root_mib       bigint NOT NULL DEFAULT 0,
+    illumos        boolean NOT NULL DEFAULT FALSE,
     document       text NOT NULL
 );
 
