@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"path"
-	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -608,8 +607,16 @@ func SameResource(a, b *resource.Resource) bool {
 
 // Equal reports whether two modules are identical.
 func (m *Module) Equal(o *Module) bool {
-	// DeepEqual is much faster than encoding both, but tells a nil list from an empty one.
-	return reflect.DeepEqual(m, o) || equalAsJSON(m, o)
+	if m == o {
+		return true
+	}
+	// A version of a module never changes, so two shallow copies of the same version are equal. This
+	// shortcut avoids encoding both as JSON.
+	sharesResources := len(m.Resources) > 0 && len(m.Resources) == len(o.Resources) && &m.Resources[0] == &o.Resources[0]
+	if sharesResources && m.Name == o.Name && m.Version == o.Version {
+		return true
+	}
+	return equalAsJSON(m, o)
 }
 
 // equalAsJSON reports whether a and b can be encoded as JSON, and have the same encoding.

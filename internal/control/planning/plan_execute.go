@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sort"
 	"strings"
 	"sync"
 	"time"
@@ -224,6 +225,19 @@ func (s *Service) decommissionDisk(ctx context.Context, now time.Time, by api.Ca
 	})
 }
 
+// findNode returns the node with the given ID, or nil. It tries likelyIndex first, because the target
+// blueprint usually lists the same nodes.
+func (s *FleetState) findNode(id string, likelyIndex int) *FleetNode {
+	if likelyIndex < len(s.Nodes) && s.Nodes[likelyIndex].ID == id {
+		return &s.Nodes[likelyIndex]
+	}
+	i, found := sort.Find(len(s.Nodes), func(i int) int { return strings.Compare(id, s.Nodes[i].ID) })
+	if !found {
+		return nil
+	}
+	return &s.Nodes[i]
+}
+
 func sortNodes(all []FleetNode) {
 	slices.SortFunc(all, func(a, b FleetNode) int { return strings.Compare(a.ID, b.ID) })
 }
@@ -248,7 +262,7 @@ func (p *planLoop) executeTarget(ctx context.Context, state FleetState) (busy bo
 		return false, nil
 	}
 
-	// Start the workers that publish declarations.
+	// The workers that publish declarations are started as needed, because most passes have none to publish.
 	todo := make(chan pendingDelivery)
 	var work sync.WaitGroup
 	var mu sync.Mutex
@@ -258,25 +272,20 @@ func (p *planLoop) executeTarget(ctx context.Context, state FleetState) (busy bo
 		work.Wait()
 	})
 	defer finish()
-	for range maxConcurrentDeliveries {
-		safego.Go(&work, func() {
-			for pending := range todo {
-				if err := safego.Call(func() error { return p.deliver(ctx, b.ID, pending) }); err != nil {
-					mu.Lock()
-					failed.Add("node "+pending.node.ID, err)
-					mu.Unlock()
-				}
+	workers := 0
+	worker := func() {
+		for pending := range todo {
+			if err := safego.Call(func() error { return p.deliver(ctx, b.ID, pending) }); err != nil {
+				mu.Lock()
+				failed.Add("node "+pending.node.ID, err)
+				mu.Unlock()
 			}
-		})
+		}
 	}
 
 	// Render the declarations here and not in the workers, because a Renderer is not safe for concurrent use.
-	nodes := map[string]*FleetNode{}
-	for i := range state.Nodes {
-		nodes[state.Nodes[i].ID] = &state.Nodes[i]
-	}
 	for i := range b.Nodes {
-		n := nodes[b.Nodes[i].ID]
+		n := state.findNode(b.Nodes[i].ID, i)
 		if n == nil {
 			continue
 		}
@@ -292,6 +301,10 @@ func (p *planLoop) executeTarget(ctx context.Context, state FleetState) (busy bo
 			// here would only compete with it for the database's write lock.
 			break
 		}
+		if workers < maxConcurrentDeliveries {
+			workers++
+			safego.Go(&work, worker)
+		}
 		pending := pendingDelivery{node: n}
 		pending.declaration, pending.err = p.cachedRenderer(b).Declaration(n.ID)
 		select {
@@ -301,7 +314,7 @@ func (p *planLoop) executeTarget(ctx context.Context, state FleetState) (busy bo
 	}
 	finish()
 
-	triedDisks, disksErr := p.releaseDisks(ctx, b, nodes)
+	triedDisks, disksErr := p.releaseDisks(ctx, &state)
 	poolsErr := p.syncPools(ctx, state)
 	return busy || triedDisks, errors.Join(failed.Joined(), poolsErr, disksErr)
 }
@@ -409,13 +422,14 @@ func checkRendered(d resource.Declaration) (resource.Declaration, error) {
 	return CheckDeclaration(d)
 }
 
-// releaseDisks decommissions the disks that the blueprint b marks as Ready, which means that their agents
+// releaseDisks decommissions the disks that the target blueprint marks as Ready, which means that their agents
 // no longer use them. The result tried reports whether there were any such disks.
-func (p *planLoop) releaseDisks(ctx context.Context, b *api.Blueprint, nodes map[string]*FleetNode) (tried bool, err error) {
+func (p *planLoop) releaseDisks(ctx context.Context, state *FleetState) (tried bool, err error) {
+	b := state.Blueprint
 	var failed ErrorList
 	for i := range b.Nodes {
 		for _, d := range b.Nodes[i].Disks {
-			n := nodes[b.Nodes[i].ID]
+			n := state.findNode(b.Nodes[i].ID, i)
 			if !d.Ready || n == nil {
 				continue
 			}

@@ -48,7 +48,8 @@ SELECT node_id, max(generation) FROM declarations WHERE %s GROUP BY node_id`)
 SELECT n.node_id, c.since FROM conditions c JOIN nodes n ON n.server_uuid = c.server_uuid
 WHERE n.state <> 'decommissioned' AND `+store.IsOpenCritical+`
  AND n.server_uuid NOT IN (`+store.SelectFirstBootWaits+`)`)
-	anyLeavingDiskQuery = db.Define("fleet/leaving-disk", `
+	desiredVersionsQuery = db.Define("fleet/desired-versions", `SELECT name, version FROM modules WHERE desired`)
+	anyLeavingDiskQuery  = db.Define("fleet/leaving-disk", `
 SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
 	firstAuditEntryQuery = db.Define("audit/first", `SELECT hash FROM (`+db.SelectWithExcerpts(`seq = 1`)+`) given`)
 	liveClaimsQuery      = db.Define("claims/live", store.SelectClaims+` WHERE c.state <> 'released' ORDER BY c.node_id, c.disk_id, c.holder`)
@@ -236,14 +237,10 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 	if state.Budget, err = f.s.findBudget(r); err != nil {
 		return err
 	}
-	desired, err := store.FindModules(r, store.DesiredModulesQuery)
-	if err != nil {
+	if state.Modules, err = f.readModules(r, state.Blueprint, writes); err != nil {
 		return err
 	}
-	for _, v := range desired {
-		state.Modules = append(state.Modules, *v.Document)
-	}
-	state.Planned = state.Blueprint != nil || len(desired) > 0
+	state.Planned = state.Blueprint != nil || len(state.Modules) > 0
 	// Even without modules, the planner is needed to remove a disk or to drain a member of a trust quorum.
 	if !state.Planned {
 		if state.Planned, err = r.Get(anyLeavingDiskQuery, nil, new(int)); err != nil {
@@ -287,6 +284,32 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 	}
 	state.Nodes = f.nodes.clone(f.overwrites)
 	return loadExceptions(r, state.Nodes, f.nodes.indexByID)
+}
+
+// readModules returns the desired module versions. A stored version never changes, so their documents are
+// read only if other versions are desired than at the last read. b is the target blueprint, or nil.
+func (f *FleetReader) readModules(r *db.ReadTx, b *api.Blueprint, writes db.Writes) (all []module.Module, err error) {
+	versions, err := db.Map[string, int64](r, desiredVersionsQuery)
+	if err != nil {
+		return nil, err
+	}
+	isReplaced := func(m module.Module) bool { return versions[m.Name] != m.Version }
+	if !writes.Unknown && len(versions) == len(f.last.Modules) && !slices.ContainsFunc(f.last.Modules, isReplaced) {
+		return f.last.Modules, nil
+	}
+	desired, err := store.FindModules(r, store.DesiredModulesQuery)
+	for _, v := range desired {
+		m := *v.Document
+		// Prefer the blueprint's copy. Every plan compares the two, which is quick if they share their memory.
+		if b != nil {
+			isSame := func(other module.Module) bool { return other.Name == m.Name && other.Equal(&m) }
+			if i := slices.IndexFunc(b.Modules, isSame); i >= 0 {
+				m = b.Modules[i]
+			}
+		}
+		all = append(all, m)
+	}
+	return all, err
 }
 
 // readSeed derives the planner's seed from the first audit entry, which is unique to a

@@ -315,7 +315,7 @@ func (p *plan) conflictsOf(m *module.Module) map[string]string {
 		return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.version, b.version))
 	})
 	for _, v := range keys {
-		for _, use := range p.versions[v].Occupies() {
+		for _, use := range p.inputsOf(p.versions[v]).occupancies() {
 			for _, other := range holders[use.Name] {
 				canShare := use.Want != "" && use.Want == other.want // both want it in the same state
 				if other.module != v.name && !canShare {

@@ -140,6 +140,9 @@ func (p *plan) refreshRecords() {
 	current := make(map[string]*record, len(z.records))
 	z.byModule = map[string][]*record{}
 	for _, name := range sortedKeys(p.moduleStates) {
+		if !p.mayHaveRecords(name) {
+			continue
+		}
 		var all []*record
 		for _, placement := range p.moduleStates[name].placements {
 			if r := p.refreshRecord(placement); r != nil {
@@ -151,6 +154,20 @@ func (p *plan) refreshRecords() {
 		p.publish(all)
 	}
 	z.records = current
+}
+
+// mayHaveRecords reports whether refreshRecord can find a record for a placement of the named module. Most
+// placements of a fleet belong to modules for which it cannot.
+func (p *plan) mayHaveRecords(name string) bool {
+	for v, m := range p.versions {
+		if v.name != name {
+			continue
+		}
+		if !m.Place.EachNode || m.Ports != nil || m.ServicePort(0) != 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // refreshRecord updates and returns the record of a placement, or returns nil if the placement has none.

@@ -83,15 +83,16 @@ func (f fallback) escalate(offendingModules []string, reason error) fallback {
 type Planner struct {
 	cached *invalidDeclarations
 	digest [sha256.Size]byte // digest of the input that the cache is valid for
+	memory passMemory
 }
 
 // passUntilValid runs a pass. If the result has invalid declarations, it runs the pass again on the
 // same input, without the changes that caused them.
-func passUntilValid(in *Input, invalid *invalidDeclarations) (api.Blueprint, passReport) {
+func (planner *Planner) passUntilValid(in *Input, invalid *invalidDeclarations) (api.Blueprint, passReport) {
 	invalid.attempts = 0
-	b, report, found := runPass(in, invalid)
+	b, report, found := runPass(&planner.memory, in, invalid)
 	for found && invalid.attempts < maxAttempts {
-		b, report, found = runPass(in, invalid)
+		b, report, found = runPass(&planner.memory, in, invalid)
 	}
 	return b, report
 }
@@ -105,7 +106,7 @@ func (planner *Planner) firstPass(in Input) (api.Blueprint, passReport) {
 	if cacheHit {
 		invalid = planner.cached
 	}
-	b, report := passUntilValid(&in, invalid)
+	b, report := planner.passUntilValid(&in, invalid)
 	planner.cached = nil
 	if len(invalid.nodes) > 0 {
 		planner.cached = invalid

@@ -2,6 +2,7 @@ package planner
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -47,7 +48,7 @@ func (planner *Planner) planUntilStable(in Input, limit int) (api.Blueprint, api
 		again := in
 		again.Parent = new(b)
 		again.ID = fmt.Sprintf("%s/%d", in.ID, pass) // the IDs of new rollouts and guests derive from it
-		next, later := passUntilValid(&again, newInvalidDeclarations())
+		next, later := planner.passUntilValid(&again, newInvalidDeclarations())
 		if later.Blueprint == "" {
 			return b, report.PlanReport
 		}
@@ -126,8 +127,8 @@ func mergeChanges(earlier, later []api.PlanLine) []api.PlanLine {
 
 // runPass runs the phases of one pass. The result found is true if the new blueprint would give a node an
 // invalid declaration, so that the pass must be attempted again; see findInvalid.
-func runPass(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report passReport, found bool) {
-	p := loadPlan(in, invalid)
+func runPass(memory *passMemory, in *Input, invalid *invalidDeclarations) (b api.Blueprint, report passReport, found bool) {
+	p := loadPlanIn(memory, in, invalid)
 	p.settleDesired()
 	p.placeModules()
 	p.disrupt()
@@ -141,7 +142,22 @@ func runPass(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report p
 // nodes report, and counts what is available. It makes no choice that needs the disruption budget,
 // so descriptions and previews run it by itself.
 func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
+	return loadPlanIn(new(passMemory), in, invalid)
+}
+
+// A passMemory is what one pass leaves to the next to save it work. It affects no decision.
+type passMemory struct {
+	nodes  []node // the memory of plan.nodes
+	inputs map[versionKey]*moduleInputs
+}
+
+// loadPlanIn is like loadPlan, but overwrites the plan that was last loaded in the same memory.
+func loadPlanIn(memory *passMemory, in *Input, invalid *invalidDeclarations) *plan {
+	if memory.inputs == nil {
+		memory.inputs = map[versionKey]*moduleInputs{}
+	}
 	p := &plan{
+		memory:        memory,
 		input:         in,
 		invalid:       invalid,
 		moduleStates:  map[string]*moduleState{},
@@ -161,6 +177,7 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 	p.loadModules()
 	p.loadGuests()
 	p.loadNodes()
+	maps.DeleteFunc(memory.inputs, func(v versionKey, _ *moduleInputs) bool { return p.versions[v] == nil })
 
 	// The addresses come first, because a node whose address is inside the overlay's network cannot join
 	// the overlay.

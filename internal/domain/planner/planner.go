@@ -74,6 +74,7 @@ type plan struct {
 	unreleased         map[string]bool // IDs of the placements that reportReleaseNeeded has reported
 
 	// Caches.
+	memory     *passMemory
 	inputs     map[*module.Module]*moduleInputs
 	workloads  map[[2]*module.Module]bool   // results of sameWorkload
 	members    map[string][]api.GroupMember // the members of each group, by the group's name
@@ -312,7 +313,9 @@ func (p *plan) loadNodes() {
 		parents = p.input.Parent.Nodes
 	}
 	const spare = 8 // for a few nodes that are in only one of the lists
-	p.nodes = make([]node, 0, max(len(parents), len(inputs))+spare)
+	clear(p.memory.nodes[:cap(p.memory.nodes)])
+	p.memory.nodes = slices.Grow(p.memory.nodes, max(len(parents), len(inputs))+spare)
+	p.nodes = p.memory.nodes
 	p.report.Done = make([]api.PlanLine, 0, max(0, len(inputs)-len(parents))) // each new node adds a line
 	for i, j := 0, 0; i < len(parents) || j < len(inputs); {
 		switch {

@@ -20,6 +20,9 @@ type moduleInputs struct {
 	usesAdmitted   bool
 	usesHostname   bool
 	usesAddress    bool
+
+	version  module.Module      // the version that is described
+	occupies []module.Occupancy // nil until occupancies is called
 }
 
 // inputsOf returns the inputs of a module version, computing them on first use.
@@ -28,7 +31,27 @@ func (p *plan) inputsOf(m *module.Module) *moduleInputs {
 	if inputs != nil {
 		return inputs
 	}
-	inputs = &moduleInputs{requiredLabels: m.RequiredLabels()}
+	key := versionKey{m.Name, m.Version}
+	inputs = p.memory.inputs[key]
+	if inputs == nil || !inputs.version.Equal(m) {
+		inputs = findInputs(*m)
+		p.memory.inputs[key] = inputs
+	}
+	p.inputs[m] = inputs
+	return inputs
+}
+
+// occupancies returns what a placement of the version occupies. The caller must not modify it.
+func (inputs *moduleInputs) occupancies() []module.Occupancy {
+	if inputs.occupies == nil {
+		inputs.occupies = inputs.version.Occupies()
+	}
+	return inputs.occupies
+}
+
+// findInputs computes the inputs of a module version.
+func findInputs(m module.Module) *moduleInputs {
+	inputs := &moduleInputs{requiredLabels: m.RequiredLabels(), version: m}
 	variables, secrets := m.RestartInputs()
 	for _, name := range variables {
 		inputs.pinned = append(inputs.pinned, blueprint.InputKey(name))
@@ -44,7 +67,6 @@ func (p *plan) inputsOf(m *module.Module) *moduleInputs {
 		inputs.usesAdmitted = inputs.usesAdmitted || group == module.Admitted
 		inputs.usesPeers = inputs.usesPeers || group == module.Peers || group == m.Name
 	}
-	p.inputs[m] = inputs
 	return inputs
 }
 
