@@ -41,7 +41,10 @@ func (q *Poll) mustWithholdRetire(ctx context.Context) (bool, error) {
 
 // Timing and limits of agents' long polls.
 const (
-	linkWait = 45 * time.Second // long poll duration, plus up to 10 s of jitter
+	// A poll lasts for linkWait plus up to linkJitter. That is close to the limit, because polls that find
+	// nothing are most of the cost of an idle fleet.
+	linkWait   = api.MaxLinkWait - linkJitter - time.Second
+	linkJitter = 8 * time.Second
 
 	// waitingRebootInterval is how often a poll checks whether a withheld reboot may be delivered. Such a
 	// reboot may wait for a booter to receive the node's boot record, and no event wakes the poll when the

@@ -107,7 +107,7 @@ func (w *longPoll) subscribe(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	wait := ctxtime.Align(linkWait + time.Second + rand.N(9*time.Second))
+	wait := ctxtime.Align(linkWait + rand.N(linkJitter))
 	if w.request.Shared.Error != "" {
 		wait = sharedRetryWait
 	}
