@@ -23,6 +23,10 @@ func (m RestartMethod) Describe() string {
 // factory reset of its machine. It tells the agent to reboot the machine; see RestartByAgent.
 const TypeRestart = "urn:muster:problem:restart"
 
+// RevokedDuringPoll is the Problem.State of the error that ends an agent's long poll because its credential,
+// which was accepted when the poll began, no longer is. It shows that the agent ran before a reset.
+const RevokedDuringPoll = "revoked_during_poll"
+
 // A ResetPlan says what a factory reset would do to a machine.
 type ResetPlan struct {
 	// Offered, Kept and Lost say what becomes of the settings that operators have recorded for the

@@ -27,8 +27,8 @@ import (
 func TestMain(m *testing.M) {
 	systemCommands["declared"] = applyAsDeclared
 	startPackageWatcher = func(_ *packages.Watcher, ctx context.Context, _ string, wake func()) {
-		if scans, ok := ctx.Value(packageScanKey{}).(chan func()); ok {
-			scans <- wake
+		if scans, ok := ctx.Value(packageScanKey{}).(chan packageWatch); ok {
+			scans <- packageWatch{ctx, wake}
 		}
 	}
 	if as := os.Getenv(asHost); as != "" {

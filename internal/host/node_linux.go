@@ -29,7 +29,9 @@ import (
 // isSupervised says that a service manager restarts the agent when it exits, which lets the agent update
 // itself. runNode returns when ctx ends, or with one of the errors of agent.Run.
 func runNode(ctx context.Context, e *env, dir string, c setup.Credential, isSupervised bool) error {
-	ctx, stop := context.WithCancel(ctx)
+	// The subsystems' requests carry the checkpoint too, so that a restored database does not act on them.
+	checkpoint := credential.LoadCheckpoint(dir)
+	ctx, stop := context.WithCancel(api.WithCheckpoint(ctx, checkpoint.Get))
 	defer stop()
 	n := &linuxNode{ctx: ctx, stop: stop, e: e, dir: dir, apiKey: c.APIKey, attempt: c.Attempt}
 	if err := n.acquireRunLock(); err != nil {
@@ -61,7 +63,7 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, isSupe
 	err = nodeclient.Run(ctx, nodeclient.Config{
 		Addresses: addresses, Clock: n.clock(), Store: n, Machine: n, Log: n.Log,
 		Waker: &n.monitor.updates, Subsystems: subsystems, Logs: n.logs,
-		Checkpoint: credential.LoadCheckpoint(dir), Standing: &e.standing, Contact: &n.contact,
+		Checkpoint: checkpoint, Standing: &e.standing, Contact: &n.contact,
 	})
 	return cmp.Or(n.fatalErr, err)
 }

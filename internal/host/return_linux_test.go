@@ -2,7 +2,10 @@ package host
 
 import (
 	"context"
+	"crypto/sha256"
 	"database/sql"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -176,16 +179,21 @@ func (p *countingPlane) saveBatch() {
 	}
 }
 
-// packageScanKey is the key of a context value, a chan func(). The channel receives the function that the
-// agent's package watcher calls when it has finished a scan.
+// packageScanKey is the key of a context value, a channel that receives the agent's packageWatch.
 type packageScanKey struct{}
+
+// A packageWatch holds what the agent has given its package watcher.
+type packageWatch struct {
+	subsystemContext context.Context
+	finishScan       func()
+}
 
 // A returningHost runs "muster-host run" with a placement.
 type returningHost struct {
 	*testHost
-	plane      *countingPlane
-	stop       func()
-	finishScan func()
+	plane *countingPlane
+	stop  func()
+	packageWatch
 }
 
 // newReturningHost returns a stopped agent, which has already returned once after a restart of the control plane.
@@ -202,9 +210,9 @@ func newReturningHost(t *testing.T) *returningHost {
 }
 
 func (h *returningHost) run() {
-	scans := make(chan func(), 1)
+	scans := make(chan packageWatch, 1)
 	r := h.startWith(context.WithValue(h.t.Context(), packageScanKey{}, scans))
-	h.stop, h.finishScan = func() { r.stop() }, <-scans
+	h.stop, h.packageWatch = func() { r.stop() }, <-scans
 }
 
 func TestReturnTakesOneRequestAndNoWrite(t *testing.T) {
@@ -386,5 +394,69 @@ func TestReturnAfterReboot(t *testing.T) {
 	}
 	if bootID != "second" || restartedAt < rebootedAt.UnixMicro() {
 		t.Errorf("the boot %q is recorded at %v, and began at %v", bootID, time.UnixMicro(restartedAt), rebootedAt)
+	}
+}
+
+// A returning agent may have no answer but this one to show that it ran before a reset; see erasejob.Standing.
+func TestRevocationSaysThatThePollWasAccepted(t *testing.T) {
+	t.Parallel()
+	h := newReturningHost(t)
+	p := h.plane
+	remote, _, err := openNodeClient(h.state)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer remote.Close()
+	poll := api.LinkPoll{Capability: api.Capability, CurrentGeneration: p.health().Generation}
+	ended := make(chan error, 1)
+	go func() {
+		for {
+			response, err := remote.LinkNext(t.Context(), poll)
+			if err != nil {
+				ended <- err
+				return
+			}
+			poll.CurrentGeneration = response.Generation
+		}
+	}()
+	p.awaitPoll()
+	if _, err := p.Admin.ExpungeNode(t.Context(), p.node, api.ExpungeRequest{Confirm: machine, Reason: "stolen"}); err != nil {
+		t.Fatal(err)
+	}
+	if problem, _ := errors.AsType[*api.Problem](<-ended); problem == nil || problem.State != api.RevokedDuringPoll {
+		t.Errorf("the open poll ended with %+v", problem)
+	}
+	_, err = remote.LinkNext(t.Context(), poll)
+	if problem, _ := errors.AsType[*api.Problem](err); problem == nil || problem.State != "" {
+		t.Errorf("a later poll ended with %+v", problem)
+	}
+}
+
+func TestRenewalThatCannotBeEncodedIsRefused(t *testing.T) {
+	t.Parallel()
+	p := newReturningHost(t).plane
+	health := p.health()
+	if err := json.Unmarshal([]byte(`"2027-01-01T00:00:00+24:00"`), &health.Since); err != nil {
+		t.Fatal(err)
+	}
+	skipped := &api.SkippedUploads{
+		Digests: map[api.Document]string{api.HealthDocument: fmt.Sprintf("%x", sha256.Sum256(nil))},
+		Health:  []api.PlacementHealth{health},
+	}
+	poll := api.LinkPoll{Capability: api.Capability, CurrentGeneration: health.Generation, Skipped: skipped}
+	_, err := p.Delivery.BeginPoll(t.Context(), api.Caller{NodeID: p.node, ServerUUID: machine}, poll)
+	if !api.IsCode(err, api.CodeInvalid) {
+		t.Errorf("the poll ended with %v", err)
+	}
+	p.saveBatch()
+	if !p.health().Healthy {
+		t.Error("the stored health was destroyed")
+	}
+}
+
+func TestSubsystemsSendTheCheckpoint(t *testing.T) {
+	t.Parallel()
+	if h := newReturningHost(t); api.CheckpointOf(h.subsystemContext) == "" {
+		t.Error("the requests of subsystems have no checkpoint")
 	}
 }

@@ -129,7 +129,10 @@ func findRenewal(r *db.ReadTx, nodeID string, kind api.Document, p api.LinkPoll)
 	if document == nil {
 		return nil, nil
 	}
-	content, _ := json.Marshal(document) // cannot fail, because the value was decoded from JSON
+	content, err := json.Marshal(document)
+	if err != nil { // some times, such as one in the zone +24:00, can be decoded but not encoded
+		return nil, api.Invalid("skipped", "%v", err)
+	}
 	if sum := sha256.Sum256(content); hex.EncodeToString(sum[:]) != p.Skipped.Digests[kind] {
 		return nil, nil
 	}

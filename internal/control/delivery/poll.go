@@ -317,7 +317,7 @@ func (q *Poll) endInterruptedPatch(ctx context.Context, n PendingUpdates) error 
 	if !n.PatchWithheld || q.wasChecked {
 		return nil
 	}
-	if q.request.Busy || n.Patch.ID == q.request.Patching { // a busy poll does not say which patch is running
+	if q.request.Busy || n.Patch.ID == q.request.Patching {
 		return nil
 	}
 	result := api.PatchResult{ID: n.Patch.ID, Error: "its installation was interrupted, and its drain was ended before that could be repeated"}

@@ -102,6 +102,7 @@ func (w *longPoll) begin(ctx context.Context) (err error) {
 	if w.poll, err = w.op.BeginPoll(ctx, w.op.by, w.request); err != nil {
 		return err
 	}
+	w.request.Skipped = nil // frees their memory while the poll waits
 	// Mark the poll as broken if the agent stops acknowledging TCP segments. The callback outlives this
 	// request, so it captures only the handle, and the rest of the poll can be freed.
 	handle := w.poll.handle

@@ -110,10 +110,13 @@ func (a *API) advancePoll(p *openPoll) {
 		return
 	}
 	p.End()
-	if revoked := revocationCause(p.ctx); revoked != nil {
-		err = revoked
-	}
 	hc := p.request
+	if revoked := revocationCause(p.ctx); revoked != nil {
+		problem := api.Problem(*a.toProblem(p.ctx, revoked)) // a copy, because other requests may share the error
+		problem.State = api.RevokedDuringPoll
+		a.rejectRequest(hc, &problem)
+		return
+	}
 	if err != nil {
 		a.rejectRequest(hc, (*api.Problem)(a.toProblem(p.ctx, err)))
 		return

@@ -105,7 +105,8 @@ type ControlPlane interface {
 	Probe()
 	// Health sends the results of the placements' health checks, and the state of the machine's units.
 	Health() error
-	// Report sends the report of an apply. It never skips the report if mustSend is set.
+	// Report sends the report of an apply. It never skips the report if mustSend is set. The caller
+	// offers a skipped report again until Next has returned a response without missing documents.
 	Report(r resource.Report, mustSend bool) (skipped bool, err error)
 	// Mirror sends a copy of the ledger of owned resources.
 	Mirror() error

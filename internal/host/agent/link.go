@@ -98,8 +98,7 @@ type node struct {
 	updateCheckDue   bool           // an apply has run since the last check for an agent update
 
 	// Reporting to the control plane.
-	report        *resource.Report // report awaiting delivery
-	skippedReport *resource.Report // the latest report, if it was not sent because the control plane probably has it
+	report        *resource.Report // report awaiting delivery, or a poll's confirmation that the control plane has it
 	unrecovered   []resource.Line  // resources that ControlPlane.Recover left out, until a delivered report has named them
 	lastRejection string           // the reason that the agent last reported for rejecting a declaration
 	probeWanted   bool             // the control plane asked for a probe of the placements' health

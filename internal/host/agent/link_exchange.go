@@ -1,10 +1,8 @@
 package agent
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -29,15 +27,11 @@ func (n *node) poll() error {
 	if err != nil {
 		return n.handleFailure(err, n.Clock.Moment().Up-began)
 	}
+	if len(response.Missing) > 0 {
+		return nil // upload what the control plane lacks, and poll again at once
+	}
 	if n.failures > 0 {
 		n.Log("reconnected to the control plane")
-	}
-	if len(response.Missing) > 0 { // upload what the control plane lacks, and poll again at once
-		if slices.Contains(response.Missing, api.ReportDocument) {
-			n.report = cmp.Or(n.report, n.skippedReport)
-		}
-		n.failures = 0
-		return nil
 	}
 	if n.reconcileOnConnect {
 		n.trigger = triggerReconnect
@@ -135,29 +129,32 @@ func (n *node) exchange() (response api.LinkResponse, err error) {
 	if response, err = n.ControlPlane.Next(p); err != nil {
 		return response, err
 	}
-	n.probeWanted = p.Probed && len(response.Missing) > 0 // the control plane has ignored the answer
+	if len(response.Missing) > 0 {
+		n.probeWanted = p.Probed // the control plane has ignored the answer
+	} else if n.report != nil { // the report was skipped, and the control plane has it
+		n.report, n.unrecovered = nil, nil
+	}
 	n.markConnected()
 	return response, nil
 }
 
-// sendReport delivers the pending report, unless the control plane probably has it already.
+// sendReport delivers the pending report. If the control plane probably has it already, the report stays
+// pending until a poll has confirmed that, so that the changes which it lists cannot be lost.
 func (n *node) sendReport() error {
 	r := n.report
 	r.AgentRollback, _ = n.System.Rollback() // says whether an update of the agent was rolled back
 	// A report that completes a command is news even if it is unchanged, and that of a failure is sent with
-	// the latest log lines. A report cannot wait for the long poll if it confirms a declaration, or if
-	// the agent is about to exit for an update.
+	// the latest log lines. A report cannot wait for the long poll if it must show that the control plane is
+	// reachable, to confirm a declaration or retry a reverted change, or if the agent is about to exit for an update.
 	completesCommand := r.Trigger == resource.TriggerRequested || r.Trigger == resource.TriggerRetire
-	cannotWait := n.state.PendingConfirm != nil || r.Restarting
+	cannotWait := n.state.PendingConfirm != nil || n.state.nextRetry() >= 0 || r.Restarting
 	mustSend := completesCommand || r.Outcome == resource.OutcomeFailed || cannotWait
 	skipped, err := n.ControlPlane.Report(*r, mustSend)
 	if err := n.ignoreRejection(err); err != nil {
 		return err
 	}
-	n.report, n.skippedReport, n.unrecovered = nil, nil, nil
-	if skipped {
-		n.skippedReport = r
-	} else {
+	if !skipped {
+		n.report, n.unrecovered = nil, nil
 		n.markConnected()
 	}
 	return nil

@@ -55,3 +55,82 @@ func TestWhichReportsAreSkipped(t *testing.T) {
 		}
 	}
 }
+
+// A repairingLink repairs a file in its first apply, and skips the report of that apply.
+type repairingLink struct {
+	*fakeLink
+	hasRepaired bool
+}
+
+func (l *repairingLink) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
+	r, err := l.fakeLink.Apply(d, trigger)
+	if !l.hasRepaired {
+		r.Lines = []resource.Line{{Ref: "file:/a", Outcome: resource.OutcomeChanged, Action: "updated"}}
+	}
+	l.hasRepaired = true
+	return r, err
+}
+
+func (l *repairingLink) Report(r resource.Report, mustSend bool) (skipped bool, err error) {
+	if r.Trigger == triggerStart {
+		return true, nil
+	}
+	return l.fakeLink.Report(r, mustSend)
+}
+
+func TestSkippedReportKeepsItsChangesUntilAPollConfirmsIt(t *testing.T) {
+	for name, c := range map[string]struct {
+		pollErr error
+		want    int // the changes in the report of the next apply
+	}{"confirmed": {nil, 0}, "unreachable": {errUnreachable, 1}} {
+		saved := newDeclaration(1, "")
+		l := &repairingLink{fakeLink: newFakeLink(func(f *fakeLink, call string, generation int64) (api.LinkResponse, error) {
+			if call == "next" && c.pollErr != nil {
+				return api.LinkResponse{}, c.pollErr
+			}
+			return serving(saved)(f, call, generation)
+		})}
+		l.saved, l.ends = stateWith(saved), l.now.Up+19*time.Minute
+		_ = runAgent(l)
+		if l.lastReport == nil || len(l.lastReport.Lines) != c.want {
+			t.Errorf("%s: it sent the report %+v, want one with %d lines", name, l.lastReport, c.want)
+		}
+	}
+}
+
+func TestSkippedReportDoesNotStartTheRetryOfARevertedChange(t *testing.T) {
+	l := &skippingLink{fakeLink: newFakeLink(func(_ *fakeLink, call string, _ int64) (api.LinkResponse, error) {
+		if call == "report" || call == "next" {
+			return api.LinkResponse{}, errUnreachable
+		}
+		return api.LinkResponse{}, nil // the other uploads are skipped
+	})}
+	l.saved, l.ends = stateWith(newDeclaration(1, "")), l.now.Up+time.Minute
+	l.saved.Reverts = []RevertedPart{{Revert: resource.Revert{Retrying: true}}}
+	_ = runAgent(l)
+	if l.saved.nextRetry() != 0 {
+		t.Errorf("the change was retried without the control plane: %q", l.log)
+	}
+}
+
+func TestMissingDocumentsDoNotResetTheBackoff(t *testing.T) {
+	polls := func(lacksHealth bool) (failed int) {
+		isMissing := false
+		l := newFakeLink(func(_ *fakeLink, call string, _ int64) (api.LinkResponse, error) {
+			if call != "next" {
+				return api.LinkResponse{}, nil
+			}
+			isMissing = lacksHealth && !isMissing
+			if isMissing {
+				return api.LinkResponse{Missing: []api.Document{api.HealthDocument}}, nil
+			}
+			failed++
+			return api.LinkResponse{}, errUnreachable
+		})
+		_ = runAgent(l)
+		return failed
+	}
+	if got, want := polls(true), polls(false); got != want {
+		t.Errorf("%d polls have failed in an hour, want %d", got, want)
+	}
+}

@@ -155,8 +155,12 @@ func (s *Standing) Note(err error) {
 	if err != nil && !IsRejected(err) {
 		return
 	}
-	if p, isProblem := errors.AsType[*api.Problem](err); isProblem && p.Type == api.TypeRestart {
+	p, isProblem := errors.AsType[*api.Problem](err)
+	if isProblem && p.Type == api.TypeRestart {
 		s.toldToRestart.Store(true)
+	}
+	if isProblem && p.State == api.RevokedDuringPoll { // that poll may have been the agent's only request
+		s.wasAccepted.Store(true)
 	}
 	if err == nil { // a machine that has enrolled again must not restart because of an earlier reset
 		s.wasAccepted.Store(true)

@@ -51,6 +51,10 @@ func TestBooterIsAskedOnlyAfterRejection(t *testing.T) {
 func TestWhyEnroll(t *testing.T) {
 	rejected, restart := api.Problemf(api.CodeUnauthenticated, "revoked"), api.Problemf(api.CodeUnauthenticated, "reset")
 	restart.Type = api.TypeRestart
+	duringPoll := func(p api.Problem) []error {
+		p.State = api.RevokedDuringPoll
+		return []error{&p}
+	}
 	for _, c := range []struct {
 		name                 string
 		answers              []error
@@ -59,6 +63,8 @@ func TestWhyEnroll(t *testing.T) {
 		{"reset alone", []error{nil, rejected}, "", ""},
 		{"reset with a restart", []error{nil, restart, errors.New("no route")}, EnrollRequested, EnrollRequested},
 		{"enrolled again, and reset alone", []error{nil, restart, nil, rejected}, "", ""},
+		{"reset alone during the first poll", duringPoll(*rejected), "", ""},
+		{"reset with a restart during the first poll", duringPoll(*restart), EnrollRequested, EnrollRequested},
 		{"started after the reset", []error{restart}, "", EnrollMissed},
 	} {
 		var s Standing

@@ -2,6 +2,7 @@ package nodeclient
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -53,7 +54,7 @@ func (a busyApplier) Apply(d *resource.Declaration, trigger string) (resource.Re
 		return line.Ref == resource.NetworkRef && line.Outcome != resource.OutcomeOK
 	}
 	if d.Confirm != "" || slices.ContainsFunc(r.Lines, touchedNetwork) {
-		c.disconnect()
+		err = errors.Join(err, c.reconnect())
 	}
 	return r, err
 }

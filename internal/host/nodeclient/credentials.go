@@ -364,6 +364,16 @@ func (c *Client) connect() (err error) {
 	return err
 }
 
+// reconnect makes the next request open a new connection. It leaves a usable client, because the main loop
+// also applies between two requests, and then goes on without calling Certify.
+func (c *Client) reconnect() error {
+	if c.certClient == nil {
+		return nil
+	}
+	c.disconnect()
+	return c.connect()
+}
+
 func (c *Client) disconnect() {
 	if c.certClient != nil {
 		c.certClient.Close()

@@ -43,6 +43,9 @@ func (c *Client) Next(request api.LinkPoll) (api.LinkResponse, error) {
 	c.noteResult(p.Err)
 	if p.Err != nil {
 		c.uploads.doubt() // the database may be restored from a backup while it is unreachable
+		if isUnacceptable(p.Err) {
+			c.uploads.forget(api.HealthDocument) // its content may be the cause, and must not keep the node from polling
+		}
 		c.afterPoll(c.ctx, &p)
 		c.handleRecovery(p.Err)
 		return api.LinkResponse{}, p.Err

@@ -173,7 +173,9 @@ func (c *Client) Report(r resource.Report, mustSend bool) (skipped bool, err err
 	}
 	kind, digest := api.DocumentDigest(r)
 	if !mustSend && c.uploads.skips(kind, digest) {
-		c.uploads.doubt()
+		if !c.uploads.of(kind).isDoubtful { // otherwise a check is already under way
+			c.uploads.doubt()
+		}
 		return true, nil
 	}
 	// The control plane must have the current health before it learns of the apply.

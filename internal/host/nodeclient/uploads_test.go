@@ -1,6 +1,7 @@
 package nodeclient
 
 import (
+	"crypto/x509"
 	"encoding/json"
 	"net/http"
 	"net/http/httptest"
@@ -159,4 +160,46 @@ func TestUploads(t *testing.T) {
 	restart()
 	report.Outcome = resource.OutcomeFailed
 	send("a report after skipped health", "health report poll", all[0], report)
+
+	report.Outcome, trims = resource.OutcomeOK, true
+	all = []any{[]api.PlacementHealth{{ID: "web"}}, report}
+	send("trimmed health", "health report poll", all...)
+	send("a repeated report starts only one check", "ask health ask", all...)
+
+	trims = false
+	send("other health", "health poll", []api.PlacementHealth{})
+	restart()
+	plane.pollErr = api.Invalid("skipped.health", "refused")
+	send("health that spoils the poll", "start error", []api.PlacementHealth{})
+	plane.pollErr = nil
+	send("after a spoiled poll", "health poll", []api.PlacementHealth{})
+}
+
+type idleApplier struct{ Machine }
+
+func (idleApplier) Apply(*resource.Declaration, string) (resource.Report, error) {
+	return resource.Report{}, nil
+}
+
+// The main loop polls without calling Certify after it has recovered the ledger or started exclusive placements.
+func TestClientIsUsableAfterAnApplyThatDropsTheConnection(t *testing.T) {
+	addresses, err := client.NewAddresses("https://musterd", nil, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	addresses.Transport = func(client.Trust) http.RoundTripper { return new(digestPlane) }
+	c, err := New(t.Context(), Config{Addresses: addresses, Clock: NewSystemClock("b"), Store: emptyStore{}, Machine: idleApplier{}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.identity.Certificate, c.certClient = new(x509.Certificate), c.keyClient
+	if _, err := c.Environment().Applier.Apply(&resource.Declaration{Confirm: "1m"}, "start"); err != nil {
+		t.Fatal(err)
+	}
+	if c.certClient == c.keyClient {
+		t.Error("the connection was kept")
+	}
+	if _, err := c.Next(api.LinkPoll{}); err != nil {
+		t.Error(err)
+	}
 }
