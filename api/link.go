@@ -294,7 +294,7 @@ type LinkResponse struct {
 	// other fields are empty. The agent must upload those documents, and then poll again.
 	Missing []Document `json:"missing,omitempty"`
 
-	Generation int64 `json:"generation"` // newest generation; 0 if there is no declaration
+	Generation int64 `json:"generation"` // newest generation; 0 if there is none, or it was not read
 	// Declaration is set if it is newer than the agent's.
 	Declaration *resource.Declaration `json:"declaration,omitempty"`
 	// Shared has updates to the DNS zone and to the overlay network's peer list. Each is sent only if

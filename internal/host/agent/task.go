@@ -119,7 +119,8 @@ func (t *TaskTracker) Applied(d *resource.Declaration, trigger string, now time.
 // canceled an evacuation, or reused the name of a placement that a task is about to remove from its
 // cluster.
 func (t *TaskTracker) Polled(response api.LinkResponse, err error) {
-	t.current = err == nil && response.Generation <= t.generation
+	// A replica that is overloaded or stopping answers without having read the newest generation, and gives none.
+	t.current = err == nil && response.Generation > 0 && response.Generation <= t.generation
 }
 
 // Idle reports whether there is no task.

@@ -82,7 +82,12 @@ func TestCancelWaitsForTheEvacuationAndRunsOnce(t *testing.T) {
 func TestTasksNeedTheNewestDeclaration(t *testing.T) {
 	var tasks TaskTracker
 	tasks.Applied(declareTask(resource.TaskForget, 1), triggerStart, 0)
-	for _, step := range []func(){func() {}, func() { tasks.Polled(api.LinkResponse{}, errors.New("timeout")) }, func() { tasks.Polled(api.LinkResponse{Generation: 2}, nil) }} {
+	for _, step := range []func(){
+		func() {},
+		func() { tasks.Polled(api.LinkResponse{}, errors.New("timeout")) },
+		func() { tasks.Polled(api.LinkResponse{Generation: 2}, nil) },
+		func() { tasks.Polled(api.LinkResponse{NextSeconds: 1}, nil) }, // from a replica that is stopping
+	} {
 		if step(); len(tasks.Start(0)) > 0 {
 			t.Fatal("a task runs although it may have been withdrawn")
 		}
