@@ -50,8 +50,8 @@ func (w *Watcher) Observe(f func(context.Context, []api.AuditEntry)) {
 type Listener interface {
 	// Changed is called for each call of Wake, and so with the subject of each audit entry.
 	Changed(subject string)
-	// AllChanged is called by WakeAll, and whenever the Watcher starts, because it skips the entries that
-	// were added while it was stopped.
+	// AllChanged is called by WakeAll, and whenever changes may go unnoticed. That is so when a read of the
+	// feed fails, and when the Watcher starts, because it skips the entries that were added while it was stopped.
 	AllChanged()
 }
 
@@ -67,9 +67,7 @@ func (w *Watcher) Retain(ctx context.Context) (release func(), err error) {
 		if err != nil {
 			return nil, err
 		}
-		for _, l := range w.listeners {
-			l.AllChanged()
-		}
+		w.invalidateListeners()
 		var running context.Context
 		running, w.stop = context.WithCancel(context.Background())
 		safego.Go(&w.work, func() { w.run(running, pos) })
@@ -170,6 +168,7 @@ func (w *Watcher) run(ctx context.Context, pos int64) {
 				w.WakeAll()
 			}
 			if ctx.Err() == nil {
+				w.invalidateListeners()
 				w.log.Warn("cannot read the change feed for long polls; retrying", "error", err)
 				ctxtime.Sleep(ctx, time.Second)
 			}
@@ -194,11 +193,15 @@ func (w *Watcher) run(ctx context.Context, pos int64) {
 	}
 }
 
-// WakeAll wakes every subscriber.
-func (w *Watcher) WakeAll() {
+func (w *Watcher) invalidateListeners() {
 	for _, l := range w.listeners {
 		l.AllChanged()
 	}
+}
+
+// WakeAll wakes every subscriber.
+func (w *Watcher) WakeAll() {
+	w.invalidateListeners()
 	w.mu.Lock()
 	subjects := slices.Collect(maps.Keys(w.waiting))
 	w.mu.Unlock()
