@@ -154,8 +154,12 @@ func (m *machine) isMounted(d *drive) bool {
 }
 
 // findDiskInService returns the control plane's record of one of the machine's disks.
-func (m *machine) findDiskInService(d *drive) (api.NodeDisk, error) {
-	for _, k := range m.w.allDisks() {
+func (m *machine) findDiskInService(s api.Fleet, d *drive) (api.NodeDisk, error) {
+	all, err := api.All(m.w.ctx, s.Disks, api.DiskFilter{})
+	if err != nil {
+		return api.NodeDisk{}, err
+	}
+	for _, k := range all {
 		if k.NodeID == m.nodeID && k.Disk.Matches(d.disk) && k.State == api.DiskInService {
 			return k, nil
 		}
@@ -170,7 +174,7 @@ func (m *machine) transitionDisk(s api.Fleet, d *drive, event string) error {
 		_, err := s.AdoptDisk(w.ctx, m.nodeID, api.AdoptDiskRequest{Disk: d.disk.Serial})
 		return err
 	}
-	disk, err := m.findDiskInService(d)
+	disk, err := m.findDiskInService(s, d)
 	if err != nil {
 		return err
 	}

@@ -29,7 +29,7 @@ func (m *machine) declare(what string) error {
 		if drive == nil {
 			return fmt.Errorf("unknown disk %q", what)
 		}
-		disk, err := m.findDiskInService(drive)
+		disk, err := m.findDiskInService(m.w.plane.as(operator), drive)
 		if err != nil {
 			return err
 		}
