@@ -5,10 +5,8 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
-	"encoding/json"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -29,7 +27,9 @@ var (
 	fleetNodesQuery = defineNodeQuery("fleet/nodes", "node_id", `
 SELECT `+store.NodeColumns+`, policy_seq FROM nodes WHERE state <> 'decommissioned' AND %s`)
 	fleetRegistrationsQuery = defineNodeQuery("fleet/registrations", "server_uuid", `
-SELECT server_uuid, state, rev, source, refreshed_at, disk_layout FROM registrations WHERE node_id <> '' AND %s`)
+SELECT server_uuid, state, rev, source, refreshed_at, disk_layout,
+ COALESCE(y.cpus, 0), COALESCE(y.memory_mib, 0), COALESCE(y.root_mib, 0), COALESCE(y.illumos, FALSE)
+FROM registrations LEFT JOIN sysinfos y USING (server_uuid) WHERE node_id <> '' AND %s`)
 	fleetAddressesQuery = defineNodeQuery("fleet/addresses", "server_uuid", `
 SELECT mac, server_uuid, address FROM boot_records WHERE server_uuid <> '' AND %s ORDER BY mac`)
 	fleetDisksQuery = defineNodeQuery("fleet/disks", "node_id", `
@@ -48,7 +48,8 @@ SELECT node_id, max(generation) FROM declarations WHERE %s GROUP BY node_id`)
 SELECT n.node_id, c.since FROM conditions c JOIN nodes n ON n.server_uuid = c.server_uuid
 WHERE n.state <> 'decommissioned' AND `+store.IsOpenCritical+`
  AND n.server_uuid NOT IN (`+store.SelectFirstBootWaits+`)`)
-	anyLeavingDiskQuery = db.Define("fleet/leaving-disk", `
+	desiredVersionsQuery = db.Define("fleet/desired-versions", `SELECT name, version FROM modules WHERE desired`)
+	anyLeavingDiskQuery  = db.Define("fleet/leaving-disk", `
 SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
 	firstAuditEntryQuery = db.Define("audit/first", `SELECT hash FROM (`+db.SelectWithExcerpts(`seq = 1`)+`) given`)
 	liveClaimsQuery      = db.Define("claims/live", store.SelectClaims+` WHERE c.state <> 'released' ORDER BY c.node_id, c.disk_id, c.holder`)
@@ -124,6 +125,8 @@ type FleetReader struct {
 	mark    db.WriteMark // the latest commit that the last read saw
 	fullAt  time.Time    // when every node was last read
 	refresh bool         // set by Refresh
+
+	overwrites bool // set during readInPlace
 }
 
 // FullReadInterval is how often a reader reads every node, in case the database was edited by hand.
@@ -167,6 +170,13 @@ func (f *FleetReader) Refresh() { f.refresh = true }
 // omits the nodes.
 func (f *FleetReader) Read(ctx context.Context, now time.Time) (state FleetState, err error) {
 	return f.readCached(ctx, now, false)
+}
+
+// readInPlace is like Read, but overwrites the nodes of the previous result, which must no longer be in use.
+func (f *FleetReader) readInPlace(ctx context.Context, now time.Time) (state FleetState, err error) {
+	f.overwrites = true
+	defer func() { f.overwrites = false }()
+	return f.Read(ctx, now)
 }
 
 // ReadAll is like Read, but always includes the nodes.
@@ -227,14 +237,10 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 	if state.Budget, err = f.s.findBudget(r); err != nil {
 		return err
 	}
-	desired, err := store.FindModules(r, store.DesiredModulesQuery)
-	if err != nil {
+	if state.Modules, err = f.readModules(r, state.Blueprint, writes); err != nil {
 		return err
 	}
-	for _, v := range desired {
-		state.Modules = append(state.Modules, *v.Document)
-	}
-	state.Planned = state.Blueprint != nil || len(desired) > 0
+	state.Planned = state.Blueprint != nil || len(state.Modules) > 0
 	// Even without modules, the planner is needed to remove a disk or to drain a member of a trust quorum.
 	if !state.Planned {
 		if state.Planned, err = r.Get(anyLeavingDiskQuery, nil, new(int)); err != nil {
@@ -276,8 +282,34 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 	if err := f.updateNodes(r, state.Blueprint, writes); err != nil {
 		return err
 	}
-	state.Nodes = f.nodes.clone()
+	state.Nodes = f.nodes.clone(f.overwrites)
 	return loadExceptions(r, state.Nodes, f.nodes.indexByID)
+}
+
+// readModules returns the desired module versions. A stored version never changes, so their documents are
+// read only if other versions are desired than at the last read. b is the target blueprint, or nil.
+func (f *FleetReader) readModules(r *db.ReadTx, b *api.Blueprint, writes db.Writes) (all []module.Module, err error) {
+	versions, err := db.Map[string, int64](r, desiredVersionsQuery)
+	if err != nil {
+		return nil, err
+	}
+	isReplaced := func(m module.Module) bool { return versions[m.Name] != m.Version }
+	if !writes.Unknown && len(versions) == len(f.last.Modules) && !slices.ContainsFunc(f.last.Modules, isReplaced) {
+		return f.last.Modules, nil
+	}
+	desired, err := store.FindModules(r, store.DesiredModulesQuery)
+	for _, v := range desired {
+		m := *v.Document
+		// Prefer the blueprint's copy. Every plan compares the two, which is quick if they share their memory.
+		if b != nil {
+			isSame := func(other module.Module) bool { return other.Name == m.Name && other.Equal(&m) }
+			if i := slices.IndexFunc(b.Modules, isSame); i >= 0 {
+				m = b.Modules[i]
+			}
+		}
+		all = append(all, m)
+	}
+	return all, err
 }
 
 // readSeed derives the planner's seed from the first audit entry, which is unique to a
@@ -393,14 +425,16 @@ func (f *FleetReader) loadRegistrations(r *nodeScope, all []FleetNode) error {
 		all[i].InitrdOnlyImage = images[uuid]
 	}
 
-	var outdated []int // the nodes whose registration has changed since it was cached
-	if err := r.Each(fleetRegistrationsQuery, nil, func(scan db.Scan) error {
+	return r.Each(fleetRegistrationsQuery, nil, func(scan db.Scan) error {
 		var uuid, source string
 		var state api.RegistrationState
 		var rev int64
 		var refreshed *time.Time
 		var layout *string
-		if err := scan(&uuid, &state, &rev, &source, &refreshed, &layout); err != nil {
+		var facts inventory.Facts
+		err := scan(&uuid, &state, &rev, &source, &refreshed, &layout,
+			&facts.CPUs, &facts.MemoryMiB, &facts.RootMiB, &facts.Illumos)
+		if err != nil {
 			return err
 		}
 		i, exists := indexByUUID[uuid]
@@ -419,33 +453,11 @@ func (f *FleetReader) loadRegistrations(r *nodeScope, all []FleetNode) error {
 		if err != nil {
 			return fmt.Errorf("registration %s: %w", uuid, err)
 		}
-		cached.registrationRev, cached.reported.Capacity = rev, capacity
-		outdated = append(outdated, i)
+		capacity.CPUs, capacity.MemoryMiB = facts.CPUs, facts.MemoryMiB
+		capacity.PoolMiB = cmp.Or(capacity.PoolMiB, facts.RootMiB)
+		cached.registrationRev, cached.reported.Capacity, cached.reported.Illumos = rev, capacity, facts.Illumos
 		return nil
-	}); err != nil {
-		return err
-	}
-
-	// The inventories are large, so they are read and parsed only for the changed registrations.
-	for _, i := range outdated {
-		document := ""
-		found, err := r.Get(store.SysinfoQuery, []any{all[i].ServerUUID}, &document)
-		if err != nil {
-			return err
-		}
-		if !found {
-			continue
-		}
-		facts, err := inventory.Parse([]byte(document))
-		if err != nil {
-			continue // the parse error was reported when the inventory was received
-		}
-		reported := &f.cacheFor(all[i].ID).reported
-		reported.Illumos = facts.Illumos
-		reported.Capacity.CPUs, reported.Capacity.MemoryMiB = facts.CPUs, facts.MemoryMiB
-		reported.Capacity.PoolMiB = cmp.Or(reported.Capacity.PoolMiB, facts.RootMiB)
-	}
-	return nil
+	})
 }
 
 // cacheFor returns a node's cache entry, creating it if necessary.
@@ -535,79 +547,4 @@ func loadExceptions(r *db.ReadTx, all []FleetNode, indexByID map[string]int) err
 		}
 	}
 	return err
-}
-
-// loadDisks fills in each node's disks that are in service or that the blueprint b still names. A disk's
-// hardware description never changes, so it is read once and cached in f.disks.
-func (f *FleetReader) loadDisks(r *nodeScope, all []FleetNode, indexByID map[string]int, b *api.Blueprint) error {
-	failing, err := store.FindFailingDisks(r)
-	if err != nil {
-		return err
-	}
-	var toLoad []string // the IDs of the disks whose whole row must be read
-	seen := map[string]bool{}
-	add := func(d api.NodeDisk) {
-		if i, exists := indexByID[d.NodeID]; exists {
-			// Health is set only for failing disks, because the planner asks only whether a disk is failing.
-			if len(failing) > 0 {
-				d.Health = failing[store.DiskKey{NodeID: d.NodeID, Identity: d.Disk.Identity()}].DiskHealth
-			}
-			all[i].Disks = append(all[i].Disks, d)
-		}
-	}
-	if err := r.Each(fleetDisksQuery, nil, func(scan db.Scan) error {
-		var d api.NodeDisk
-		var labels string
-		err := scan(&d.ID, &d.NodeID, &d.Policy, &d.State, &labels, &d.Member, &d.MissingSince, &d.ReplacedBy, &d.Encrypted)
-		if err != nil {
-			return err
-		}
-		seen[d.ID] = true
-		cached, isCached := f.disks[d.ID]
-		if !isCached {
-			toLoad = append(toLoad, d.ID)
-			return nil
-		}
-		d.Disk, d.CreatedAt = cached.Disk, cached.CreatedAt
-		if labels != "{}" {
-			if err := json.Unmarshal([]byte(labels), &d.Labels); err != nil {
-				return fmt.Errorf("disk %s: %w", d.ID, err)
-			}
-		}
-		add(d)
-		return nil
-	}); err != nil {
-		return err
-	}
-
-	// The query did not return decommissioned disks. They leave the cache, and are read again if the
-	// blueprint still names them.
-	for id, d := range f.disks {
-		if r.includes(d.NodeID) && !seen[id] {
-			delete(f.disks, id)
-		}
-	}
-	if b != nil {
-		for i := range b.Nodes {
-			for _, d := range b.Nodes[i].Disks {
-				if r.includes(b.Nodes[i].ID) && !seen[d.ID] {
-					toLoad = append(toLoad, d.ID)
-				}
-			}
-		}
-	}
-	for _, id := range toLoad {
-		d, err := store.FindDiskByID(r, id)
-		if err != nil {
-			return err
-		}
-		f.disks[id] = d
-		add(d)
-	}
-	if len(toLoad) > 0 {
-		for i := range all {
-			slices.SortFunc(all[i].Disks, func(a, b api.NodeDisk) int { return strings.Compare(a.ID, b.ID) })
-		}
-	}
-	return nil
 }

@@ -113,10 +113,11 @@ func (p *plan) findServers() {
 		}
 	}
 	var ttl time.Duration
-	z.servers, z.maxWait = nil, 0
+	z.servers, z.maxWait = z.servers[:0], 0
 	for _, name := range sortedKeys(names) {
 		mod := p.moduleStates[name]
 		z.desired = z.desired || mod.desired != nil && mod.desired.DNS != nil
+		z.servers = slices.Grow(z.servers, len(mod.placements))
 		for _, r := range mod.placements {
 			_, pl := p.resolve(r)
 			if m := p.versions[versionKey{name, pl.Version}]; m != nil && m.DNS != nil && pl.Declared() {
@@ -139,6 +140,9 @@ func (p *plan) refreshRecords() {
 	current := make(map[string]*record, len(z.records))
 	z.byModule = map[string][]*record{}
 	for _, name := range sortedKeys(p.moduleStates) {
+		if !p.mayHaveRecords(name) {
+			continue
+		}
 		var all []*record
 		for _, placement := range p.moduleStates[name].placements {
 			if r := p.refreshRecord(placement); r != nil {
@@ -150,6 +154,20 @@ func (p *plan) refreshRecords() {
 		p.publish(all)
 	}
 	z.records = current
+}
+
+// mayHaveRecords reports whether refreshRecord can find a record for a placement of the named module. Most
+// placements of a fleet belong to modules for which it cannot.
+func (p *plan) mayHaveRecords(name string) bool {
+	for v, m := range p.versions {
+		if v.name != name {
+			continue
+		}
+		if !m.Place.EachNode || m.Ports != nil || m.ServicePort(0) != 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // refreshRecord updates and returns the record of a placement, or returns nil if the placement has none.
