@@ -155,7 +155,9 @@ func (p *countingPlane) expect(when string, requests map[string]int, writes int)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if got := strings.Count(strings.Join(p.statements, " "), "committed"); got != writes {
+	all := strings.Join(p.statements, " ")
+	readinessChecks := strings.Count(all, "audit/touch") // a scrape of the metrics tests that the database is writable
+	if got := strings.Count(all, "committed") - readinessChecks; got != writes {
 		p.Errorf("%s: %d writes, want %d: %q", when, got, writes, p.statements)
 	}
 }
@@ -293,7 +295,7 @@ func TestExpungedMachineAsksBeforeItChangesAnything(t *testing.T) {
 	h := newReturningHost(t)
 	p := h.plane
 	request := api.ExpungeRequest{Confirm: machine, Reason: "stolen"}
-	if _, err := p.Nodes.SaveExpunge(t.Context(), p.Core.Now(), api.SystemCaller, p.node, request); err != nil {
+	if _, err := p.Admin.ExpungeNode(t.Context(), p.node, request); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.Remove(filepath.Join(h.dir, "motd")); err != nil {
@@ -310,6 +312,23 @@ func TestExpungedMachineAsksBeforeItChangesAnything(t *testing.T) {
 	}
 }
 
+// A machineWithService has a service that starts at another time in each boot. Its package lists are never
+// refreshed.
+type machineWithService struct {
+	nodeclient.Machine
+	startedAt time.Time
+}
+
+func (m machineWithService) Services() *api.Services {
+	return &api.Services{Running: []api.RunningService{{Name: "ssh.service", StartedAt: m.startedAt.UnixMicro()}}}
+}
+
+func (m machineWithService) Inventory() (nodeclient.Inventory, error) {
+	all, err := m.Machine.Inventory()
+	all.Software.RefreshedAt = time.Time{}
+	return all, err
+}
+
 func TestReturnAfterReboot(t *testing.T) {
 	t.Parallel()
 	p := &countingPlane{realPlane: newRealPlane(t, nil)}
@@ -318,7 +337,7 @@ func TestReturnAfterReboot(t *testing.T) {
 		Profile:   inventory.Profile{Arch: "amd64", OS: "debian", ServiceManager: "systemd", PackageManager: "apt"},
 		Address:   "192.0.2.1",
 		Resources: sim.NewFakeResources(),
-		Packages:  new(sim.Packages),
+		Packages:  sim.NewPackages(false),
 	}
 	description := api.EnrollRequest{ServerUUID: machine, Hostname: "n1", Sysinfo: node.Facts.Sysinfo()}
 	reply, err := nodetest.Enroll(t.Context(), p.Admin.WithToken(""), p.IssueToken(""), description)
@@ -334,6 +353,7 @@ func TestReturnAfterReboot(t *testing.T) {
 	boot := func(id string) (powerOff func()) {
 		clock := nodeclient.NewSystemClock(id)
 		config := node.PowerOn(clock, nil).Config(addresses, func(string) {})
+		config.Machine = machineWithService{config.Machine, time.Now()}
 		powerOff = clock.Go(t.Context(), func(ctx context.Context) { nodeclient.Run(ctx, config) })
 		t.Cleanup(powerOff)
 		return powerOff
@@ -351,11 +371,20 @@ func TestReturnAfterReboot(t *testing.T) {
 	if renewed := p.health(); !renewed.Since.After(old.Since) || renewed.Unknown != "" {
 		t.Errorf("after a batch the health is %+v, and it was %+v", renewed, old)
 	}
-	n, err := p.Admin.Node(t.Context(), p.node)
+	var documents int
+	err = p.Core.DB.ReadPool().QueryRow(`SELECT count(*) FROM node_mirrors WHERE document LIKE '%"boot_id":"second"%'`).Scan(&documents)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if n.Link.BootID != "second" || n.Link.RestartedAt.Before(rebootedAt) {
-		t.Errorf("the reboot is not recorded: %+v", n.Link)
+	if documents != 2 {
+		t.Errorf("%d documents are of the new boot, want the services and the software", documents)
+	}
+	var bootID string
+	var restartedAt int64
+	if err := p.Core.DB.ReadPool().QueryRow(`SELECT boot_id, restarted_at FROM node_links`).Scan(&bootID, &restartedAt); err != nil {
+		t.Fatal(err)
+	}
+	if bootID != "second" || restartedAt < rebootedAt.UnixMicro() {
+		t.Errorf("the boot %q is recorded at %v, and began at %v", bootID, time.UnixMicro(restartedAt), rebootedAt)
 	}
 }
