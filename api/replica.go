@@ -59,9 +59,9 @@ const (
 	// MaxAddresses is the most addresses in AddressesHeader.
 	MaxAddresses = 16
 
-	// KeepaliveHeader, set to "1" in a request, asks the server to send the interim response 102
-	// every KeepaliveInterval until the final response. A client can thus tell a slow request or a
-	// long poll from a frozen replica.
+	// KeepaliveHeader, set to "1" in a request, asks the server to send the interim response 102 after
+	// KeepaliveInterval, and then every 4 to 7 seconds until the final response. A client that hears nothing
+	// for 10 seconds can thus tell a frozen replica from a slow request or a long poll.
 	KeepaliveHeader   = "Muster-Keepalive"
 	KeepaliveInterval = 4 * time.Second
 	// SlowKeepalives is the value of KeepaliveHeader that asks for SlowKeepaliveInterval instead.

@@ -25,7 +25,7 @@ type failoverTimeouts struct {
 
 var defaultFailoverTimeouts = failoverTimeouts{
 	connect:     5 * time.Second,
-	silence:     5 * api.KeepaliveInterval / 2,     // tolerates one lost keepalive
+	silence:     5 * api.KeepaliveInterval / 2,     // see api.KeepaliveHeader
 	slowSilence: 3 * api.SlowKeepaliveInterval / 2, // tolerates a late keepalive
 }
 

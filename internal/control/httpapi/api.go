@@ -127,6 +127,7 @@ type API struct {
 	onMissedTurn   func(nodeID string)
 	spec           func() []byte // returns the OpenAPI document
 	admission      admission
+	keepalivePace  keepalivePace
 	hugeBodies     chan struct{}      // semaphore for huge operator bodies
 	streams        chan struct{}      // semaphore for event streams
 	polls          chan struct{}      // semaphore for long polls of operators and keys
@@ -265,7 +266,7 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	q := &requestInfo{api: a}
 	r = r.WithContext(context.WithValue(r.Context(), requestInfoKey{}, q))
 	if interval := keepaliveInterval(r); interval > 0 {
-		keepalives := newKeepaliveWriter(w, interval)
+		keepalives := newKeepaliveWriter(w, interval, &a.keepalivePace)
 		defer keepalives.stop()
 		w = keepalives
 	}

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"muster.internal/api"
@@ -48,7 +49,7 @@ type keepaliveWriter struct {
 	timer *time.Timer // nil once stopped
 }
 
-// keepaliveInterval returns how often r gets keepalives, or 0 for never. A request with an Expect header
+// keepaliveInterval returns when r gets its first keepalive, or 0 for never. A request with an Expect header
 // gets none, because net/http sends its own interim response then, and two must not be written at once.
 func keepaliveInterval(r *http.Request) time.Duration {
 	if r.Header.Get("Expect") != "" || !r.ProtoAtLeast(1, 1) {
@@ -63,17 +64,47 @@ func keepaliveInterval(r *http.Request) time.Duration {
 	return 0
 }
 
+// Each keepalive wakes an idle agent, so a replica that sends them on time sends them as rarely as the
+// client's limit on silence allows. A busy replica needs the wider margin of api.KeepaliveInterval, or its
+// clients would take it for frozen, and add their handshakes to the load. So does the first keepalive of a
+// request, because the request may have waited to be read.
+const (
+	relaxedKeepaliveInterval = 7 * time.Second
+	lateKeepalive            = 250 * time.Millisecond // a keepalive that is this late shows that the replica is busy
+	busyPeriod               = time.Minute            // how long the replica then counts as busy
+)
+
+// A keepalivePace chooses the time between keepalives for all requests of a replica.
+type keepalivePace struct{ lastLate atomic.Pointer[time.Time] }
+
+// next returns the time until a request's next keepalive. The previous one was due at the time dueAt, and was
+// sent now. interval is the result of keepaliveInterval.
+func (p *keepalivePace) next(interval time.Duration, dueAt, now time.Time) time.Duration {
+	if now.Sub(dueAt) >= lateKeepalive {
+		p.lastLate.Store(new(now))
+	}
+	lastLate := p.lastLate.Load()
+	isBusy := lastLate != nil && now.Sub(*lastLate) < busyPeriod
+	if interval == api.KeepaliveInterval && !isBusy {
+		return relaxedKeepaliveInterval
+	}
+	return interval
+}
+
 // newKeepaliveWriter starts sending keepalives. The caller must call stop.
-func newKeepaliveWriter(w http.ResponseWriter, interval time.Duration) *keepaliveWriter {
+func newKeepaliveWriter(w http.ResponseWriter, interval time.Duration, pace *keepalivePace) *keepaliveWriter {
 	k := &keepaliveWriter{ResponseWriter: w, header: http.Header{}}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.timer = safego.After(ctxtime.Align(interval), func() {
+	dueAt := time.Now().Add(ctxtime.Align(interval))
+	k.timer = safego.After(time.Until(dueAt), func() {
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		if k.timer != nil {
 			w.WriteHeader(http.StatusProcessing)
-			k.timer.Reset(ctxtime.Align(interval))
+			now := time.Now()
+			dueAt = now.Add(ctxtime.Align(pace.next(interval, dueAt, now)))
+			k.timer.Reset(time.Until(dueAt))
 		}
 	})
 	return k

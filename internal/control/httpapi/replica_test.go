@@ -9,8 +9,28 @@ import (
 	"testing"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/internal/control/httpapi"
 )
+
+func TestBusyReplicaSendsKeepalivesMoreOften(t *testing.T) {
+	next, now := httpapi.KeepalivePaceForTest(), time.Now()
+	for _, step := range []struct {
+		name                        string
+		after, late, interval, want time.Duration
+	}{
+		{"on time", 0, time.Millisecond, api.KeepaliveInterval, 7 * time.Second},
+		{"slow rate", 0, 0, api.SlowKeepaliveInterval, 30 * time.Second},
+		{"late", 0, time.Second, api.KeepaliveInterval, 4 * time.Second},
+		{"on time, soon after a late one", 59 * time.Second, 0, api.KeepaliveInterval, 4 * time.Second},
+		{"on time for a minute", time.Second, 0, api.KeepaliveInterval, 7 * time.Second},
+	} {
+		now = now.Add(step.after)
+		if got := next(step.interval, now.Add(-step.late), now); got != step.want {
+			t.Errorf("%s: the next keepalive comes after %v, want %v", step.name, got, step.want)
+		}
+	}
+}
 
 func TestKeepalivesPrecedeTheResponse(t *testing.T) {
 	for _, http2 := range []bool{false, true} {

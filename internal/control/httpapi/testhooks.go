@@ -32,8 +32,13 @@ func MeasureForTest(parts ...string) (bytes, values int, problem *api.Problem) {
 
 // KeepAliveForTest sends keepalives on w until the returned writer is written to, or stop is called.
 func KeepAliveForTest(w http.ResponseWriter, interval time.Duration) (_ http.ResponseWriter, stop func()) {
-	k := newKeepaliveWriter(w, interval)
+	k := newKeepaliveWriter(w, interval, new(keepalivePace))
 	return k, k.stop
+}
+
+// KeepalivePaceForTest returns the function with which a new replica chooses the time between keepalives.
+func KeepalivePaceForTest() func(interval time.Duration, dueAt, now time.Time) time.Duration {
+	return new(keepalivePace).next
 }
 
 // PathsForTest returns the paths of the OpenAPI document.
