@@ -22,7 +22,7 @@ func New(c *core.Core) *Service {
 	s := &Service{Core: c}
 	s.Collect(s.collectBurnIns)
 	s.Tasks.Add(task.Task{
-		Name: "burn-in-policy", Interval: task.Tick, Run: s.AtNow(s.StartPolicyBurnIns),
+		Name: "burn-in-policy", Interval: task.Tick, Run: s.AtNow(s.StartPolicyBurnIns), OneSuffices: true,
 		Failure: "cannot start the burn-ins that the boot policy asks for; will retry",
 	})
 	return s

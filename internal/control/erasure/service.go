@@ -27,7 +27,7 @@ func New(c *core.Core, replicas *replicas.Service, planning *planning.Service, p
 	s := &Service{Core: c, replicas: replicas, planning: planning, power: power}
 	s.Collect(s.collectErasures)
 	s.Tasks.Add(task.Task{
-		Name: "erasure-power", Interval: task.Tick, Run: s.AtNow(s.PowerErasingMachines),
+		Name: "erasure-power", Interval: task.Tick, Run: s.AtNow(s.PowerErasingMachines), OneSuffices: true,
 		Failure: "cannot power the machines that are being erased; will retry",
 	})
 	return s

@@ -52,7 +52,7 @@ func New(
 	})
 
 	s.Tasks.Add(task.Task{
-		Name: "expiry", Interval: task.Tick, Run: s.Tick,
+		Name: "expiry", Interval: task.Tick, Run: s.Tick, OneSuffices: true,
 		Failure: "cannot expire overdue state; will retry",
 	})
 	s.Tasks.Add(task.Task{

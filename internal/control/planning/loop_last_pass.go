@@ -107,8 +107,13 @@ func (p *planLoop) takeoverDelay() time.Duration {
 	return TakeoverDelay
 }
 
-// run is the planner's background task, which the scheduler calls after each return of wait.
-func (p *planLoop) run(ctx context.Context) error { return p.runOrFollow(ctx, time.Now()) }
+// run is the planner's background task, which the scheduler calls after each return of wait. The replica that
+// plans also does most of the other background work that concerns the whole fleet.
+func (p *planLoop) run(ctx context.Context) error {
+	err := p.runOrFollow(ctx, time.Now())
+	p.service.Tasks.StandBy(p.other.followed)
+	return err
+}
 
 // runOrFollow runs a planning pass, unless another replica ran the last pass and is not overdue. In that
 // case it only copies that replica's report. now is a time of the monotonic clock.

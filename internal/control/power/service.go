@@ -47,7 +47,7 @@ func New(
 		Failure: "cannot load the BMCs whose health is due for a check; will retry",
 	})
 	s.Tasks.Add(task.Task{
-		Name: "fences", Interval: task.Tick, Run: s.AtNow(s.EnforceFences),
+		Name: "fences", Interval: task.Tick, Run: s.AtNow(s.EnforceFences), OneSuffices: true,
 		Failure: "cannot fence expunged machines; will retry",
 	})
 	return s

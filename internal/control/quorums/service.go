@@ -21,7 +21,7 @@ func New(c *core.Core) *Service {
 	s := &Service{Core: c}
 	s.Watcher.Observe(s.wakeMembers)
 	s.Tasks.Add(task.Task{
-		Name: "quorums", Interval: task.Tick, Run: s.AdvanceQuorums,
+		Name: "quorums", Interval: task.Tick, Run: s.AdvanceQuorums, OneSuffices: true,
 		Failure: "cannot advance the trust quorums; will retry",
 	})
 	return s

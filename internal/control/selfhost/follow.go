@@ -52,6 +52,11 @@ func FollowedURL(dir, configured string) string {
 // FollowDatabase directs new database connections to the nodes on which the database's module is placed now,
 // and saves their addresses in dir. It returns the addresses if they have changed, and otherwise nil.
 func (s *Service) FollowDatabase(ctx context.Context, now time.Time, dir, configured string) ([]string, error) {
+	// This runs every second, so the layout is read only if a module may be running the database.
+	cluster := s.Servers().Cluster
+	if cluster == "" {
+		return nil, nil // see databaseHosts
+	}
 	p, err := s.readLayout(ctx, now)
 	if err != nil {
 		return nil, err

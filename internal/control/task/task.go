@@ -18,6 +18,9 @@ import (
 // Tick is the interval for tasks that should react to a change almost at once.
 const Tick = time.Second
 
+// standbyTicks is the number of intervals between the runs of a task with OneSuffices on a replica that stands by.
+const standbyTicks = 5
+
 // relogAfter is the least time between two log messages about the same error of a task.
 const relogAfter = 10 * time.Minute
 
@@ -35,6 +38,10 @@ type Task struct {
 	Wait    func(context.Context)
 	AtStart bool // run at once when the scheduler starts, instead of waiting first
 
+	// OneSuffices marks a task with an Interval whose work any one replica can do for all. A replica that
+	// stands by runs it less often; see Scheduler.StandBy.
+	OneSuffices bool
+
 	DuringRecovery bool   // run in recovery mode too
 	OnFailure      func() // called after each failed run; may be nil
 }
@@ -45,6 +52,7 @@ type Scheduler struct {
 	log        *slog.Logger
 	tasks      []*state
 	running    sync.WaitGroup
+	standsBy   atomic.Bool
 }
 
 type state struct {
@@ -71,6 +79,10 @@ func (s *Scheduler) Start(ctx context.Context) {
 	}
 }
 
+// StandBy says whether another replica is known to be running its tasks. This replica still runs every task
+// now and then, so nothing depends on the other one for more than a few intervals.
+func (s *Scheduler) StandBy(otherIsWorking bool) { s.standsBy.Store(otherIsWorking) }
+
 // Spawn calls f in a new goroutine. The goroutine may outlast the run of the task that starts it, but
 // Wait waits for it.
 func (s *Scheduler) Spawn(f func()) { safego.Go(&s.running, f) }
@@ -85,9 +97,14 @@ func (s *Scheduler) repeat(ctx context.Context, t *state) {
 		tick := time.NewTicker(t.Interval)
 		defer tick.Stop()
 		wait = func(ctx context.Context) {
-			select {
-			case <-tick.C:
-			case <-ctx.Done():
+			for range standbyTicks {
+				select {
+				case <-tick.C:
+				case <-ctx.Done():
+				}
+				if !t.OneSuffices || !s.standsBy.Load() {
+					return
+				}
 			}
 		}
 	}

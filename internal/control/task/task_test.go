@@ -65,6 +65,27 @@ func TestTasksPauseInRecoveryMode(t *testing.T) {
 	})
 }
 
+func TestStandbyRunsSharedTasksLessOften(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		var shared, own atomic.Int64
+		s := NewScheduler(neverRecovering, slog.New(slog.DiscardHandler))
+		start(t, s,
+			Task{Name: "shared", Interval: Tick, Run: counting(&shared), OneSuffices: true},
+			Task{Name: "own", Interval: Tick, Run: counting(&own)})
+		for _, step := range []struct {
+			standsBy    bool
+			ticks       time.Duration
+			shared, own int64
+		}{{false, 2, 2, 2}, {true, 11, 4, 13}, {false, 1, 5, 14}} {
+			s.StandBy(step.standsBy)
+			advance(step.ticks * Tick)
+			if shared.Load() != step.shared || own.Load() != step.own {
+				t.Errorf("%+v: %d and %d runs", step, shared.Load(), own.Load())
+			}
+		}
+	})
+}
+
 func TestHungTaskDelaysNoOther(t *testing.T) {
 	testbed.Synctest(t, func(t *testing.T) {
 		var runs atomic.Int64
