@@ -116,6 +116,11 @@ func (w *longPoll) subscribe(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// A new DNS zone ends all polls at once. If the watcher stopped then, the idle cache would be emptied, and
+	// every node's next poll would need a query. So from the first poll on, the watcher runs until it is closed.
+	w.op.keepWatching.Do(func() {
+		_, _ = w.op.Watcher.Retain(ctx) // cannot fail, because the subscription has started the watcher
+	})
 	wait := ctxtime.Align(linkWait + rand.N(linkJitter))
 	if w.request.Shared.Error != "" {
 		wait = sharedRetryWait

@@ -4,6 +4,7 @@ package delivery
 
 import (
 	"cmp"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -44,6 +45,8 @@ type Service struct {
 	idle        idleCache
 	shared      *sharedCache
 	outageLull  atomic.Pointer[lull] // see emitOutages
+
+	keepWatching sync.Once // see longPoll.subscribe
 }
 
 // New returns the service, and adds its background tasks to c. outageAfter is how long a node may be

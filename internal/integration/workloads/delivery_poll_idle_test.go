@@ -72,7 +72,14 @@ func TestIdleNodeIsAnsweredFromMemoryUntilItsNextChange(t *testing.T) {
 			testbed.WaitFor(p, "a change of "+subject+" causes a query", func() bool { return needsQuery(idle) })
 		}
 
-		// The feed skips the entries that are added while nothing uses it.
+		testbed.WaitFor(p, "the node stays idle while no poll is open", func() bool {
+			check(idle)
+			release()
+			release = Must[func()](p)(c.Core.Watcher.Retain(ctx))
+			return !needsQuery(idle)
+		})
+
+		// A change that is made while no poll is open is not lost.
 		becomeIdle()
 		release()
 		p.Declare(agent.Node, "second")
