@@ -121,7 +121,12 @@ func (c *Client) roundTrip(req *http.Request, address string, canFailOver bool, 
 	ctx, cancel := context.WithCancelCause(req.Context())
 	var connected, answered atomic.Bool
 	// One timer first limits the time to connect, and then the time between keepalives.
-	timer := c.addresses.clock().AfterFunc(c.timeouts.connect, func() {
+	untilConnected := c.timeouts.connect
+	if !canFailOver {
+		// Connecting has no limit here. A timer that fired just as a slow handshake ended would pass for silence.
+		untilConnected = c.timeouts.slowSilence
+	}
+	timer := c.addresses.clock().AfterFunc(untilConnected, func() {
 		hasTimeLimit := canFailOver
 		if connected.Load() {
 			hasTimeLimit = silence > 0

@@ -185,6 +185,38 @@ func TestLongPollNoticesDropAtOnlyAddress(t *testing.T) {
 	}
 }
 
+// A lateClock calls the functions of timers that last for the duration due only after they have been reset, as
+// a busy process may.
+type lateClock struct {
+	systemClock
+	due time.Duration
+}
+
+func (c lateClock) AfterFunc(d time.Duration, f func()) Timer {
+	if d == c.due {
+		return lateTimer(f)
+	}
+	return c.systemClock.AfterFunc(d, f)
+}
+
+type lateTimer func()
+
+func (f lateTimer) Reset(time.Duration) bool { f(); return false }
+func (lateTimer) Stop() bool                 { return false }
+
+func TestSlowHandshakeWithOnlyAddressIsNotSilence(t *testing.T) {
+	t.Parallel()
+	server := newTestReplica(t, respondOK)
+	const connect = 5 * time.Second
+	addresses := addressesOf(t, server.URL)
+	addresses.Clock = lateClock{due: connect}
+	c := clientOf(t, server, addresses)
+	c.hasCertificate, c.timeouts.connect = true, connect
+	if _, err := c.LinkNext(t.Context(), api.LinkPoll{}); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestMalformedHostIsRefused(t *testing.T) {
 	for host, valid := range map[string]bool{
 		"$HOST:8443": false, "a;b": false, "<host>": false, "10.0.0.256": false, "10.0.0:8443": false, "a..b": false, "*.example": false, "cp:0": false,
