@@ -57,26 +57,26 @@ type StoredReport struct {
 // FindReportOutline returns a node's newest report for a caller that needs only its outcomes. The lines
 // lack their differences, and in a very large report also their reasons.
 func FindReportOutline(from db.Querier, nodeID string) (StoredReport, error) {
-	return findSharedOutline(from, nodeID, sharedLists[resource.Line]{})
+	return queryReport(from, getOutlineQuery, nodeID, NewestReportSlot, func(document []byte, r *resource.Report) error {
+		return decodeOutline(document, r, sharedLists[resource.Line]{})
+	})
 }
 
-// findSharedOutline is like FindReportOutline, but reports with equal lines share one list from the given set.
-func findSharedOutline(from db.Querier, nodeID string, lists sharedLists[resource.Line]) (StoredReport, error) {
-	return queryReport(from, getOutlineQuery, nodeID, NewestReportSlot, func(document []byte, r *resource.Report) (err error) {
-		if len(document) > maxOutlined {
-			return decodeHugeOutline(document, r)
-		}
-		// The outer Lines field hides the embedded report's Lines field from the decoder.
-		outline := struct {
-			*resource.Report
-			Lines json.RawMessage `json:"lines"`
-		}{Report: r}
-		if err := json.Unmarshal(document, &outline); err != nil {
-			return err
-		}
-		r.Lines, err = lists.decode(outline.Lines)
+// decodeOutline decodes the outline of a report. Reports with equal lines share one list from the given set.
+func decodeOutline(document []byte, r *resource.Report, lists sharedLists[resource.Line]) (err error) {
+	if len(document) > maxOutlined {
+		return decodeHugeOutline(document, r)
+	}
+	// The outer Lines field hides the embedded report's Lines field from the decoder.
+	outline := struct {
+		*resource.Report
+		Lines json.RawMessage `json:"lines"`
+	}{Report: r}
+	if err := json.Unmarshal(document, &outline); err != nil {
 		return err
-	})
+	}
+	r.Lines, err = lists.decode(outline.Lines)
+	return err
 }
 
 // decodeHugeOutline decodes a report without its lines' reasons and differences, which would take most of

@@ -3,6 +3,9 @@ package planning
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -13,8 +16,20 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-var mirrorOutlineQuery = db.Define("mirrors/get-outline", `
-SELECT reported_at, `+selectOutline+` FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
+// outlineQueries has a query for each kind of report that planning reads. It selects the ID of each given
+// node, when its report arrived, and the report's outline.
+var outlineQueries = map[string]*db.BatchQuery{
+	NewestReportSlot:     defineOutlineQuery("node_reports", "slot", NewestReportSlot),
+	store.OwnedMirror:    defineOutlineQuery("node_mirrors", "kind", store.OwnedMirror),
+	store.ProfileMirror:  defineOutlineQuery("node_mirrors", "kind", store.ProfileMirror),
+	store.SoftwareMirror: defineOutlineQuery("node_mirrors", "kind", store.SoftwareMirror),
+	HealthMirror:         defineOutlineQuery("node_mirrors", "kind", HealthMirror),
+}
+
+func defineOutlineQuery(table, column, kind string) *db.BatchQuery {
+	return db.DefineLookup("fleet/outlines-"+kind, `
+SELECT node_id, reported_at, `+selectOutline+` FROM `+table+` WHERE `+column+` = '`+kind+`' AND node_id IN %s`)
+}
 
 // ReportedState holds the decoded reports of a node's agent.
 type ReportedState struct {
@@ -59,11 +74,10 @@ func capacityFromLayout(layout *string) (*Capacity, error) {
 // loadReports sets the ReportedState of the given nodes from the cache. It first reloads each report whose
 // digest in the database differs from the cached digest. indexByID maps a node's ID to its index in all.
 func (f *FleetReader) loadReports(r *nodeScope, all []FleetNode, indexByID map[string]int) error {
-	type reportKey struct{ node, kind string }
-	var outdated []reportKey
+	outdated := map[string][]any{} // the IDs of nodes, by the kind of report
 	noteDigest := func(kind string, cachedDigest *[]byte, id string, digest []byte) {
 		if !bytes.Equal(*cachedDigest, digest) {
-			outdated = append(outdated, reportKey{id, kind})
+			outdated[kind] = append(outdated[kind], id)
 			*cachedDigest = digest
 		}
 	}
@@ -100,8 +114,18 @@ func (f *FleetReader) loadReports(r *nodeScope, all []FleetNode, indexByID map[s
 		return err
 	}
 	decoder := reportDecoder{sharedLists[resource.Line]{}, sharedLists[planner.Owned]{}}
-	for _, n := range outdated {
-		if err := decoder.load(r, n.node, n.kind, &f.cacheFor(n.node).reported); err != nil {
+	for _, kind := range slices.Sorted(maps.Keys(outdated)) {
+		if err := r.EachBatch(outlineQueries[kind], outdated[kind], func(scan db.Scan) error {
+			var id, outline string
+			var reportedAt time.Time
+			if err := scan(&id, &reportedAt, &outline); err != nil {
+				return err
+			}
+			if err := decoder.decode(kind, ReadOnlyBytes(outline), reportedAt, &f.cacheFor(id).reported); err != nil {
+				return fmt.Errorf("%s report of node %s: %w", kind, id, err)
+			}
+			return nil
+		}); err != nil {
 			return err
 		}
 	}
@@ -117,33 +141,26 @@ type reportDecoder struct {
 	owned sharedLists[planner.Owned]
 }
 
-// load reads one kind of report of a node's agent into reported.
-func (d reportDecoder) load(r db.Querier, node, kind string, reported *ReportedState) (err error) {
-	if kind == NewestReportSlot {
-		stored, err := findSharedOutline(r, node, d.lines)
-		reported.Report = new(stored.Report)
-		reported.noteReceived(stored.ReportedAt)
-		return err
-	}
-	document, reportedAt := "", int64(0)
-	if _, err := r.Get(mirrorOutlineQuery, []any{node, kind}, &reportedAt, &document); err != nil {
-		return err
-	}
-	reported.noteReceived(db.FromMicros(reportedAt))
+// decode stores one kind of report of a node's agent in reported.
+func (d reportDecoder) decode(kind string, document []byte, reportedAt time.Time, reported *ReportedState) (err error) {
+	reported.noteReceived(reportedAt)
 	switch kind {
+	case NewestReportSlot:
+		reported.Report = new(resource.Report)
+		return decodeOutline(document, reported.Report, d.lines)
 	case store.OwnedMirror:
-		reported.Owned, err = d.owned.decode(ReadOnlyBytes(document))
+		reported.Owned, err = d.owned.decode(document)
 		return err
 	case store.SoftwareMirror:
 		reported.Software = new(api.SoftwareSummary)
-		return json.Unmarshal([]byte(document), reported.Software)
+		return json.Unmarshal(document, reported.Software)
 	case HealthMirror:
-		reported.Health, reported.HealthAt = nil, db.FromMicros(reportedAt)
-		return json.Unmarshal([]byte(document), &reported.Health)
+		reported.Health, reported.HealthAt = nil, reportedAt
+		return json.Unmarshal(document, &reported.Health)
 	}
 	// The remaining kind is store.ProfileMirror.
 	p := new(api.Profile)
-	if err := json.Unmarshal([]byte(document), p); err != nil {
+	if err := json.Unmarshal(document, p); err != nil {
 		return err
 	}
 	reported.Profile, reported.System = p, inventory.Profile{}
