@@ -22,6 +22,10 @@ WHERE id = $1`)
 	dropKeyQuery   = db.Define("keys/drop", `DELETE FROM api_keys WHERE id = $1`)
 	joinKeysQuery  = db.Define("keys/join", `SELECT id FROM api_keys WHERE scope <> 'agent' AND scope = 'join' AND created_by = $1 ORDER BY created_at, id`)
 	nodeOfKeyQuery = db.Define("keys/node", `SELECT node_id FROM registrations WHERE server_uuid = $1 AND key_id = $2`)
+	nodeKeyQuery   = db.Define("keys/of-node", `
+SELECT k.server_uuid, r.node_id, k.expires_at
+FROM api_keys k JOIN registrations r ON r.server_uuid = k.server_uuid AND r.key_id = k.id
+WHERE k.id = $1 AND k.scope = 'agent'`)
 	rotateKeyQuery = db.Define("keys/rotate", `
 UPDATE api_keys SET old_hash = secret_hash, secret_hash = $2, rotated_at = $3, old_until = $4
 WHERE id = $1`)
@@ -207,14 +211,32 @@ func (s *Service) AuthenticateExpunged(ctx context.Context, secret, source strin
 // node and the agent key that it was issued for. Revoking the key invalidates the
 // certificate.
 func (s *Service) AuthenticateNode(ctx context.Context, now time.Time, nodeID, keyID, source string) (api.Caller, error) {
-	c, _, err := s.authenticateKey(ctx, now, keyID, nil, source)
-	if err != nil {
-		return c, err
+	c := api.Caller{KeyID: keyID, Scope: api.ScopeAgent, Source: source}
+	var expiresAt *time.Time
+	// This needs no snapshot, because the transaction that deletes a key also records why it was revoked.
+	if err := s.Read(ctx, "authenticating", func(r *db.ReadTx) error {
+		found, err := r.Get(nodeKeyQuery, []any{keyID}, &c.ServerUUID, &c.NodeID, &expiresAt)
+		if err != nil {
+			return err
+		}
+		if !found {
+			return unknownKeyError(r, keyID, nil)
+		}
+		return nil
+	}); err != nil {
+		return api.Caller{}, err
 	}
-	if c.NodeID == "" || c.NodeID != nodeID {
+	isOfNode := c.NodeID != "" && c.NodeID == nodeID
+	if !isOfNode || s.hasExpired(now, expiresAt) {
 		return api.Caller{}, Unauthenticated()
 	}
+	s.Seen.RecordKeyUse(keyID, now)
 	return c, nil
+}
+
+// hasExpired reports whether a key that is valid until the given time, or forever if that is nil, has expired.
+func (s *Service) hasExpired(now time.Time, until *time.Time) bool {
+	return until != nil && !s.CredentialTime(now).Before(*until)
 }
 
 // NodeForKey returns the ID of the node that an agent key belongs to, or "".
@@ -230,8 +252,7 @@ func (s *Service) NodeForKey(ctx context.Context, c api.Caller) (nodeID string, 
 }
 
 // authenticateKey returns the caller for a key ID, and when the presented secret expires, or nil if
-// it never does. givenHash is the hash of that secret. It is nil if the caller has instead shown a
-// certificate that was issued for the key. In that case the caller's NodeID is that of the key's node, if any.
+// it never does. givenHash is the hash of that secret.
 func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string, givenHash []byte, source string) (c api.Caller, until *time.Time, err error) {
 	err = s.Snapshot(ctx, "authenticating", func(r *db.ReadTx) error {
 		k, found, err := db.Get[keyRow](r, keyByIDQuery, id)
@@ -246,27 +267,20 @@ func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string,
 			if err != nil {
 				return err
 			}
-			if isPending && givenHash != nil && store.ConstantTimeEqual(pending.Hash, givenHash) {
+			if isPending && store.ConstantTimeEqual(pending.Hash, givenHash) {
 				c = api.Caller{KeyID: id, Scope: api.ScopeAgent, ServerUUID: pending.UUID, Source: source, Expired: true}
 				return nil
 			}
 			return unknownKeyError(r, id, givenHash)
 		}
 
-		until = k.ExpiresAt
-		if givenHash != nil {
-			if until, err = secretExpiry(r, k.APIKey, k.SecretHash, givenHash); err != nil {
-				return err
-			}
+		if until, err = secretExpiry(r, k.APIKey, k.SecretHash, givenHash); err != nil {
+			return err
 		}
-		if until != nil && !s.CredentialTime(now).Before(*until) {
+		if s.hasExpired(now, until) {
 			return Unauthenticated()
 		}
 		c = api.Caller{KeyID: k.ID, Scope: k.Scope, ServerUUID: k.ServerUUID, Source: source}
-		if givenHash == nil && k.Scope == api.ScopeAgent {
-			_, err := r.Get(nodeOfKeyQuery, []any{c.ServerUUID, c.KeyID}, &c.NodeID)
-			return err
-		}
 		if k.Scope != api.ScopeBooter && k.Scope != api.ScopeURenroll {
 			return nil
 		}
