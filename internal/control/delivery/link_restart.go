@@ -24,16 +24,51 @@ func (s *Service) findLink(ctx context.Context, nodeID string) (*api.NodeLink, e
 	if err != nil {
 		return nil, err
 	}
+	return s.withUnsavedPolls(nodeID, stored), nil
+}
+
+func (s *Service) withUnsavedPolls(nodeID string, stored *api.NodeLink) *api.NodeLink {
 	n := api.Node{ID: nodeID, Link: stored}
 	s.MarkConnected(&n)
-	return n.Link, nil
+	return n.Link
+}
+
+var returnQuery = db.Define("links/return", `
+SELECT COALESCE((SELECT max(generation) FROM declarations WHERE node_id = $1), 0),
+ EXISTS (SELECT 1 FROM node_holds WHERE node_id = $1), `+store.LinkColumns+`
+FROM node_links WHERE node_id = $1`)
+
+// A nodeReturn is what the database has about a node that has been connected before. After a restart of the
+// control plane the whole fleet returns at once, so one query answers all that a usual return needs.
+type nodeReturn struct {
+	issued  int64 // the generation of the node's latest declaration
+	hasHold bool  // the node has a row in node_holds
+	link    *api.NodeLink
+}
+
+// findReturn returns nil if this replica knows the generation in the poll, or if the node has never connected.
+func (s *Service) findReturn(ctx context.Context, nodeID string, p api.LinkPoll) (*nodeReturn, error) {
+	if s.generations.covers(nodeID, p.CurrentGeneration) {
+		return nil, nil
+	}
+	return db.Load(ctx, s.Read, "reading a node's connection", func(r *db.ReadTx) (*nodeReturn, error) {
+		stored, _, err := db.CollectOne(r, returnQuery, []any{nodeID}, func(scan db.Scan) (_ *nodeReturn, err error) {
+			n := new(nodeReturn)
+			n.link, err = store.ScanLink(db.WithColumns(scan, &n.issued, &n.hasHold))
+			return n, err
+		})
+		return stored, err
+	})
 }
 
 // trackPoll records the start of an agent's long poll. It writes a node's first connection to the database
 // at once, because commands are refused for a node without a stored connection state. It also writes a
 // restart of the node at once, unless the poll shows that the stored health still describes the node.
 // SaveLinks writes all other connections later, so nodes that return without changes cause no write here.
-func (s *Service) trackPoll(ctx context.Context, nodeID string, p api.LinkPoll, skew time.Duration) (*presence.Poll, error) {
+// stored is the result of findReturn.
+func (s *Service) trackPoll(
+	ctx context.Context, nodeID string, p api.LinkPoll, skew time.Duration, stored *nodeReturn,
+) (_ *presence.Poll, err error) {
 	confirmsHealth := p.Skipped != nil && p.Skipped.Digests[api.HealthDocument] != ""
 	p.Skipped = nil
 	if s.Presence.KnowsBoot(nodeID, p.BootID) {
@@ -43,7 +78,12 @@ func (s *Service) trackPoll(ctx context.Context, nodeID string, p api.LinkPoll, 
 	if err := s.Presence.CheckPollRate(s.Now(), nodeID); err != nil {
 		return nil, err
 	}
-	previous, err := s.findLink(ctx, nodeID)
+	var previous *api.NodeLink
+	if stored != nil {
+		previous = s.withUnsavedPolls(nodeID, stored.link)
+	} else {
+		previous, err = s.findLink(ctx, nodeID)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -132,7 +132,15 @@ func (s *Service) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) 
 		p.Load = &load
 	}
 	skew := api.ClockSkew(p.Time, s.Now()) // measured first, so that waiting for the database adds no error
-	generation, refusal, err := s.checkPollGeneration(ctx, by, p)
+	recovery, err := s.History.Recent(ctx) // read first, because a change of the mode empties the generationCache
+	if err != nil {
+		return nil, err
+	}
+	stored, err := s.findReturn(ctx, by.NodeID, p)
+	if err != nil {
+		return nil, err
+	}
+	generation, refusal, err := s.checkPollGeneration(ctx, by, p, recovery.Active, stored)
 	if err != nil {
 		return nil, err
 	}
@@ -141,7 +149,7 @@ func (s *Service) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) 
 	if err := s.checkSkipped(ctx, by, p); err != nil {
 		return nil, err
 	}
-	handle, err := s.trackPoll(ctx, by.NodeID, p, skew)
+	handle, err := s.trackPoll(ctx, by.NodeID, p, skew, stored)
 	if err != nil {
 		return nil, err
 	}

@@ -57,20 +57,22 @@ func (g *generationCache) clear() {
 // checkPollGeneration checks the declaration generation that a polling agent reports, and returns the
 // generation to record for its node. refusal is the error for the agent if it must not receive anything
 // now. That is so in recovery mode, and while the node is held, which means that the agent has a
-// declaration that the database may have lost.
-func (s *Service) checkPollGeneration(ctx context.Context, by api.Caller, poll api.LinkPoll) (generation int64, refusal, err error) {
+// declaration that the database may have lost. stored is the result of findReturn.
+func (s *Service) checkPollGeneration(
+	ctx context.Context, by api.Caller, poll api.LinkPoll, isRecovering bool, stored *nodeReturn,
+) (generation int64, refusal, err error) {
 	reported := poll.CurrentGeneration
-	recovery, err := s.History.Recent(ctx)
-	if err != nil {
-		return 0, nil, err
-	}
-	if recovery.Active {
+	if isRecovering {
 		refusal = history.ErrRecovering()
 	}
 	if s.generations.covers(by.NodeID, reported) {
 		return reported, refusal, nil
 	}
-	h, err := s.CheckHold(ctx, s.Now(), by, poll, !recovery.Active)
+	if stored != nil && !stored.hasHold && reported <= stored.issued {
+		s.generations.set(by.NodeID, stored.issued)
+		return reported, refusal, nil
+	}
+	h, err := s.CheckHold(ctx, s.Now(), by, poll, !isRecovering)
 	if err != nil {
 		return 0, nil, err
 	}

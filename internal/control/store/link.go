@@ -8,13 +8,14 @@ import (
 )
 
 const (
-	linkColumns = `linked_at, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, clock_skew_seconds,
+	// LinkColumns are the columns of node_links that ScanLink reads.
+	LinkColumns = `linked_at, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, clock_skew_seconds,
  zone_version, peers_version, shared_error, replica_id, restarted_at`
-	selectLinks = `SELECT node_id, ` + linkColumns + ` FROM node_links`
+	selectLinks = `SELECT node_id, ` + LinkColumns + ` FROM node_links`
 )
 
 var (
-	getLinkQuery  = db.Define("links/get", `SELECT `+linkColumns+` FROM node_links WHERE node_id = $1`)
+	getLinkQuery  = db.Define("links/get", `SELECT `+LinkColumns+` FROM node_links WHERE node_id = $1`)
 	allLinksQuery = db.Define("links/list", selectLinks)
 	linksQuery    = db.DefineLookup("links/of-nodes", selectLinks+` WHERE node_id IN %s`)
 	MirrorQuery   = db.Define("mirrors/get", `SELECT reported_at, digest, document FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
@@ -32,8 +33,8 @@ ON CONFLICT (node_id, kind) DO UPDATE SET
 // time, plus the interval at which the other replicas look for work.
 const WorkLease = 8 * time.Second
 
-// scanLink reads a row of linkColumns, in which 0 stands for a time that is not set.
-func scanLink(scan db.Scan) (*api.NodeLink, error) {
+// ScanLink reads a row of LinkColumns, in which 0 stands for a time that is not set.
+func ScanLink(scan db.Scan) (*api.NodeLink, error) {
 	var l api.NodeLink
 	var at, polled, broken, probed, restarted int64
 	var image string
@@ -70,7 +71,7 @@ type linksByNode map[string]*api.NodeLink
 
 func (all linksByNode) add(scan db.Scan) error {
 	var id string
-	l, err := scanLink(db.WithColumns(scan, &id))
+	l, err := ScanLink(db.WithColumns(scan, &id))
 	all[id] = l
 	return err
 }
@@ -78,7 +79,7 @@ func (all linksByNode) add(scan db.Scan) error {
 // FindLink returns the connection status of a node's agent, or nil if it has never
 // connected.
 func FindLink(from db.Querier, nodeID string) (*api.NodeLink, error) {
-	l, _, err := db.CollectOne(from, getLinkQuery, []any{nodeID}, scanLink)
+	l, _, err := db.CollectOne(from, getLinkQuery, []any{nodeID}, ScanLink)
 	return l, err
 }
 
