@@ -165,6 +165,9 @@ type operations struct {
 	doctorOperations
 }
 
+// AsPoller implements httpapi.Service.
+func (f *Features) AsPoller(by api.Caller) httpapi.Poller { return f.Delivery.As(by) }
+
 // As returns the API's operations on behalf of a caller. They check only the permissions that depend
 // on a request's content; the code that calls As must check the others.
 func (f *Features) As(by api.Caller) httpapi.Session {

@@ -8,12 +8,16 @@ import (
 	"muster.internal/api"
 )
 
-// An Admitter checks the messages of nodes and booters.
+// An Admitter checks the messages of nodes.
 type Admitter interface {
 	// Admit checks the decoded body of a node's request, which is passed as a pointer.
 	// It applies the size limits, and removes
 	// what the node has no right to report. If Admit returns an error, the message must have no effect.
 	Admit(ctx context.Context, message any) error
+}
+
+// A BooterAdmitter checks the messages of booters.
+type BooterAdmitter interface {
 	// AdmitBooter is like Admit, for a booter's request. *name is the booter's name as the request gives
 	// it, and AdmitBooter sets it to the authenticated caller's name. subject is the request's path
 	// parameter, if any. message is nil if the request has no body.
@@ -35,7 +39,12 @@ func (a *API) admitMessage(ctx context.Context, message any) error {
 	case *healthList:
 		message = &m.Health
 	}
-	if err := sessionOf(ctx).Admit(ctx, message); err != nil {
+	q := requestInfoOf(ctx)
+	var admitter Admitter = q.session
+	if q.poller != nil {
+		admitter = q.poller
+	}
+	if err := admitter.Admit(ctx, message); err != nil {
 		return a.toProblem(ctx, err)
 	}
 	return nil

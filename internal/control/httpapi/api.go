@@ -56,6 +56,8 @@ type Service interface {
 	) (stop func())
 	// As returns a session for a caller that has already been authorized.
 	As(c api.Caller) Session
+	// AsPoller is like As, for an agent's long poll. Most requests are polls, and a Session takes kilobytes.
+	AsPoller(c api.Caller) Poller
 	// Ready returns nil if requests can be served, which requires the database.
 	Ready(ctx context.Context) error
 }
@@ -70,8 +72,8 @@ type Session interface {
 	api.OperatorService
 	api.SSOService
 	OwnedJSONService
-	LongPollService
 	Admitter
+	BooterAdmitter
 }
 
 // Credentials are the unverified credentials of a request: a token or API key, or the
@@ -239,7 +241,8 @@ type requestInfo struct {
 	ticket queueTicket
 
 	pattern string    // of the route; empty if there is none
-	session Session   // set once the request is authorized
+	session Session   // set once the request is authorized, unless it is an agent's long poll
+	poller  Poller    // set instead of session for such a poll
 	poll    *openPoll // nil unless the request is an agent's long poll
 
 	credentials Credentials // of a rejected request, for Refusal.Rejected; never logged

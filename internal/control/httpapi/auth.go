@@ -71,7 +71,11 @@ func (a *API) openSession(ctx huma.Context) (huma.Context, *api.Problem) {
 		return nil, p
 	}
 	q.ticket.releaseSlot = release
-	q.session = a.svc.As(caller)
+	if o == api.OpLinkNext {
+		q.poller = a.svc.AsPoller(caller)
+	} else {
+		q.session = a.svc.As(caller)
+	}
 	return ctx, nil
 }
 

@@ -208,6 +208,8 @@ func (s session) LinkOwnedJSON(c ctx) (json.RawMessage, error) {
 	return list, err
 }
 
+func (f *fake) AsPoller(api.Caller) httpapi.Poller { return session{stub{f}} }
+
 func (s session) NewLongPoll(p api.LinkPoll) httpapi.LongPoll { return oneStepPoll{s, p} }
 
 // A oneStepPoll is a LongPoll that calls LinkNext in its first step.

@@ -24,11 +24,13 @@ type fixedPolls struct {
 }
 
 type fixedSession struct {
-	httpapi.Session
+	httpapi.Poller
 	service *fixedPolls
 }
 
-func (f *fixedPolls) As(c api.Caller) httpapi.Session { return fixedSession{f.fake.As(c), f} }
+func (f *fixedPolls) AsPoller(c api.Caller) httpapi.Poller {
+	return fixedSession{f.fake.AsPoller(c), f}
+}
 
 func (s fixedSession) NewLongPoll(api.LinkPoll) httpapi.LongPoll { return s.service }
 

@@ -15,8 +15,9 @@ import (
 // serveStep), and the connection's goroutine only waits. That takes 8 KiB, provided that the frames from
 // net/http down to LongPoll.Wait stay below 3 KiB.
 
-// A LongPollService divides LinkNext into steps.
-type LongPollService interface {
+// A Poller admits the poll of one agent, and divides LinkNext into steps.
+type Poller interface {
+	Admitter
 	NewLongPoll(p api.LinkPoll) LongPoll
 }
 
@@ -65,7 +66,7 @@ func (p *decodedPoll) SetStatus(status int) {
 // bindLinkNext registers a handler that only leaves the poll in the decodedPoll.
 func bindLinkNext(a *API, o *api.Operation) {
 	register(a, newRoute(o), func(ctx context.Context, in *body[api.LinkPoll]) (*reply[api.LinkResponse], error) {
-		ctx.Value(decodedPollKey{}).(*decodedPoll).poll = sessionOf(ctx).NewLongPoll(in.Body)
+		ctx.Value(decodedPollKey{}).(*decodedPoll).poll = requestInfoOf(ctx).poller.NewLongPoll(in.Body)
 		return nil, nil
 	})
 }
@@ -86,7 +87,7 @@ func (a *API) runPoll(hc huma.Context, next func(huma.Context)) {
 	ctx, stopDrain := a.untilDrained(hc.Context())
 	ctx, stopTrust := a.whileTrusted(ctx)
 	q := requestInfoOf(ctx)
-	q.session = nil // it is too large to keep for every node
+	q.poller = nil // frees its memory while the poll waits
 	q.poll = &openPoll{LongPoll: decoded.poll, request: hc, ctx: ctx, stop: func() { stopTrust(); stopDrain() }}
 	a.advancePoll(q.poll)
 }

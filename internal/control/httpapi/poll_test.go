@@ -19,7 +19,7 @@ type deepPolls struct {
 }
 
 type deepSession struct {
-	httpapi.Session
+	httpapi.Poller
 	service *deepPolls
 }
 
@@ -28,7 +28,7 @@ type deepPoll struct {
 	waited  bool
 }
 
-func (d *deepPolls) As(c api.Caller) httpapi.Session { return deepSession{d.fake.As(c), d} }
+func (d *deepPolls) AsPoller(c api.Caller) httpapi.Poller { return deepSession{d.fake.AsPoller(c), d} }
 
 func (s deepSession) NewLongPoll(api.LinkPoll) httpapi.LongPoll { return &deepPoll{service: s.service} }
 
@@ -77,4 +77,13 @@ func TestWaitingPollDoesNotKeepTheStackOfItsWork(t *testing.T) {
 	}
 	close(service.wake)
 	requests.Wait()
+}
+
+func TestPollIsAdmittedWithoutASession(t *testing.T) {
+	for refuses, want := range map[bool]int{false: http.StatusOK, true: http.StatusForbidden} {
+		handler := httpapi.New(panics{&fake{refuseMessages: refuses}}, httpapi.Options{}) // its As panics
+		if w := send(handler, api.OpLinkNext.Method(), api.OpLinkNext.Path(), "node", "{}"); w.Code != want {
+			t.Errorf("got status %d, want %d: %s", w.Code, want, w.Body)
+		}
+	}
 }

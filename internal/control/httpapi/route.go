@@ -83,7 +83,7 @@ func (r *route) humaOperation() huma.Operation {
 }
 
 // register registers a route with huma. The struct tags of the input type I declare the route's parameters.
-// A request from a node or a booter is checked by the Admitter before it reaches handle.
+// A request from a node or a booter is admitted before it reaches handle.
 func register[I, O any](a *API, r *route, handle func(context.Context, *I) (*O, error)) {
 	a.routes[r.Route] = r
 	prepare := a.inputPreparer(r, reflect.TypeFor[I]())
@@ -106,7 +106,7 @@ func register[I, O any](a *API, r *route, handle func(context.Context, *I) (*O, 
 }
 
 // inputPreparer returns the function that runs on each decoded input of the route, before its handler. That
-// function converts durations from seconds, and passes a node's or booter's message to the Admitter.
+// function converts durations from seconds, and has a node's or booter's message admitted.
 func (a *API) inputPreparer(r *route, input reflect.Type) func(context.Context, reflect.Value) error {
 	durations := slices.DeleteFunc(reflect.VisibleFields(input), func(f reflect.StructField) bool {
 		return f.Type != reflect.TypeFor[time.Duration]()

@@ -160,6 +160,9 @@ func boundStruct(v reflect.Value) *violation {
 		return nil
 	}
 	for i := range v.NumField() {
+		if isWithinAnyLimit(v.Field(i)) {
+			continue // this spares most fields the search for their limit
+		}
 		f := v.Type().Field(i)
 		l := exceptions[field{v.Type(), f.Name}]
 		if !f.IsExported() || l.verbatim || f.Tag == `json:"-"` {
@@ -174,6 +177,17 @@ func boundStruct(v reflect.Value) *violation {
 		}
 	}
 	return nil
+}
+
+// isWithinAnyLimit reports whether v is a number, a boolean or an empty string.
+func isWithinAnyLimit(v reflect.Value) bool {
+	switch v.Kind() {
+	case reflect.Bool, reflect.Int, reflect.Int64, reflect.Float64:
+		return true
+	case reflect.String:
+		return v.Len() == 0
+	}
+	return false
 }
 
 func boundList(v reflect.Value, l limit) *violation {

@@ -148,7 +148,18 @@ func (s session) SetLinkDigests(ctx context.Context, d api.DeclarationDigests) e
 	return s.Session.SetLinkDigests(ctx, d)
 }
 
-func (s session) NewLongPoll(request api.LinkPoll) httpapi.LongPoll {
+// A poller is like a session, for an agent's long poll.
+type poller struct {
+	httpapi.Poller
+	p  *controlPlane
+	by api.Caller
+}
+
+func (s service) AsPoller(by api.Caller) httpapi.Poller {
+	return poller{s.Control.AsPoller(by), s.p, by}
+}
+
+func (s poller) NewLongPoll(request api.LinkPoll) httpapi.LongPoll {
 	q := s.p.arriving
 	q.by, q.request = s.by, request
 	return q
