@@ -213,18 +213,15 @@ func (s *Service) AuthenticateExpunged(ctx context.Context, secret, source strin
 func (s *Service) AuthenticateNode(ctx context.Context, now time.Time, nodeID, keyID, source string) (api.Caller, error) {
 	c := api.Caller{KeyID: keyID, Scope: api.ScopeAgent, Source: source}
 	var expiresAt *time.Time
-	// This needs no snapshot, because the transaction that deletes a key also records why it was revoked.
-	if err := s.Read(ctx, "authenticating", func(r *db.ReadTx) error {
-		found, err := r.Get(nodeKeyQuery, []any{keyID}, &c.ServerUUID, &c.NodeID, &expiresAt)
-		if err != nil {
-			return err
-		}
-		if !found {
-			return unknownKeyError(r, keyID, nil)
-		}
-		return nil
-	}); err != nil {
+	found, err := db.Load(ctx, s.Read, "authenticating", func(r *db.ReadTx) (bool, error) {
+		return r.Get(nodeKeyQuery, []any{keyID}, &c.ServerUUID, &c.NodeID, &expiresAt)
+	})
+	if err != nil {
 		return api.Caller{}, err
+	}
+	if !found {
+		// This needs no common snapshot, because the transaction that deletes a key also records the reason.
+		return api.Caller{}, s.Read(ctx, "authenticating", func(r *db.ReadTx) error { return unknownKeyError(r, keyID, nil) })
 	}
 	isOfNode := c.NodeID != "" && c.NodeID == nodeID
 	if !isOfNode || s.hasExpired(now, expiresAt) {

@@ -28,6 +28,9 @@ UNION ALL SELECT 'report', digest FROM node_reports WHERE node_id = $1 AND slot 
 UNION ALL SELECT 'refresh', y.refresh_digest FROM sysinfos y JOIN registrations r ON r.server_uuid = y.server_uuid
  WHERE y.server_uuid = $2 AND y.refresh_seq = r.seq AND r.refreshed_at IS NOT NULL`)
 
+	// renewablesQuery selects a node's documents of the kinds in renewers.
+	renewablesQuery = db.Define("mirrors/renewable", `
+SELECT kind, digest, document FROM node_mirrors WHERE node_id = $1 AND kind IN ('health', 'services', 'software')`)
 	renewMirrorQuery = db.Define("mirrors/renew", `
 UPDATE node_mirrors SET reported_at = $4, digest = $5, document = $6 WHERE node_id = $1 AND kind = $2 AND digest = $3`)
 )
@@ -45,39 +48,24 @@ func (s *Service) checkSkipped(ctx context.Context, by api.Caller, p api.LinkPol
 	if p.Skipped == nil {
 		return nil
 	}
-	stored := map[api.Document][]byte{}
-	var missing MissingDocuments
-	var renewed []renewal
-	err := s.Read(ctx, "reading the digests of an agent's documents", func(r *db.ReadTx) error {
-		missing, renewed = nil, nil
-		err := r.Each(storedDigestsQuery, []any{by.NodeID, by.ServerUUID}, func(scan db.Scan) error {
-			var kind string
-			var digest []byte
-			err := scan(&kind, &digest)
-			stored[api.Document(kind)] = digest
-			return err
-		})
-		if err != nil {
-			return err
-		}
-		for _, kind := range slices.Sorted(maps.Keys(p.Skipped.Digests)) {
-			if digest := stored[kind]; len(digest) > 0 && hex.EncodeToString(digest) == p.Skipped.Digests[kind] {
-				continue
-			}
-			found, err := findRenewal(r, by.NodeID, kind, p)
-			if err != nil {
-				return err
-			}
-			if found == nil {
-				missing = append(missing, kind)
-				continue
-			}
-			renewed = append(renewed, *found)
-		}
-		return nil
+	stored, err := db.Load(ctx, s.Read, "reading the digests of an agent's documents", func(r *db.ReadTx) (map[api.Document][]byte, error) {
+		return db.Map[api.Document, []byte](r, storedDigestsQuery, by.NodeID, by.ServerUUID)
 	})
 	if err != nil {
 		return err
+	}
+	var missing MissingDocuments
+	for _, kind := range slices.Sorted(maps.Keys(p.Skipped.Digests)) {
+		if digest := stored[kind]; len(digest) == 0 || hex.EncodeToString(digest) != p.Skipped.Digests[kind] {
+			missing = append(missing, kind)
+		}
+	}
+	renewed, err := s.findRenewals(ctx, by.NodeID, missing, p)
+	if err != nil {
+		return err
+	}
+	for _, r := range renewed {
+		missing = slices.DeleteFunc(missing, func(kind api.Document) bool { return kind == r.kind })
 	}
 	if len(renewed) > 0 {
 		s.renewals.add(by.NodeID, &nodeRenewals{at: s.Now(), documents: renewed})
@@ -111,21 +99,41 @@ var renewers = map[api.Document]func(stored []byte, p api.LinkPoll) any{
 	api.SoftwareDocument: renewSoftware,
 }
 
-// findRenewal returns the renewal of a stored document if that has the digest that the poll names, or nil.
-func findRenewal(r *db.ReadTx, nodeID string, kind api.Document, p api.LinkPoll) (*renewal, error) {
-	renew := renewers[kind]
-	if renew == nil {
+// findRenewals returns the renewals of those stored documents, of the given kinds, that can be renewed.
+func (s *Service) findRenewals(ctx context.Context, nodeID string, kinds []api.Document, p api.LinkPoll) ([]renewal, error) {
+	if !slices.ContainsFunc(kinds, func(kind api.Document) bool { return renewers[kind] != nil }) {
 		return nil, nil
 	}
-	var digest, stored []byte
-	found, err := r.Get(store.MirrorQuery, []any{nodeID, string(kind)}, new(int64), &digest, &stored)
+	all, err := db.QueryRows[renewable](ctx, s.DB, "reading an agent's documents", renewablesQuery, nodeID)
 	if err != nil {
 		return nil, err
 	}
-	if !found {
-		return nil, nil
+	var renewed []renewal
+	for _, stored := range all {
+		if !slices.Contains(kinds, stored.Kind) {
+			continue
+		}
+		r, err := stored.renew(p)
+		if err != nil {
+			return nil, err
+		}
+		if r != nil {
+			renewed = append(renewed, *r)
+		}
 	}
-	document := renew(stored, p)
+	return renewed, nil
+}
+
+// A renewable is a stored document of a kind that can be renewed.
+type renewable struct {
+	Kind             api.Document
+	Digest, Document []byte
+}
+
+// renew returns the document's renewal if that has the digest that the poll names, or nil.
+func (stored renewable) renew(p api.LinkPoll) (*renewal, error) {
+	kind := stored.Kind
+	document := renewers[kind](stored.Document, p)
 	if document == nil {
 		return nil, nil
 	}
@@ -136,7 +144,7 @@ func findRenewal(r *db.ReadTx, nodeID string, kind api.Document, p api.LinkPoll)
 	if sum := sha256.Sum256(content); hex.EncodeToString(sum[:]) != p.Skipped.Digests[kind] {
 		return nil, nil
 	}
-	return &renewal{kind: kind, replaces: digest, content: content}, nil
+	return &renewal{kind: kind, replaces: stored.Digest, content: content}, nil
 }
 
 // renewHealth changes when, and under which generation of the declaration, the results were reached. The

@@ -89,3 +89,23 @@ func TestUncheckedDocumentsAreNotConfirmed(t *testing.T) {
 		p.WantProblem(err, api.CodeUnavailable)
 	})
 }
+
+func TestOnlyDocumentsThatARebootExplainsAreRenewed(t *testing.T) {
+	ForEachServerWithReplicas(t, func(p *Server) {
+		ctx, h := p.Context(), p.NewAgent(1)
+		services := func(boot, name string, startedAt int64) api.Services {
+			return api.Services{BootID: boot, Running: []api.RunningService{{Name: name, StartedAt: startedAt}}}
+		}
+		p.OK(h.Client.LinkServices(ctx, services("a", "web.service", 1)))
+		for name, want := range map[string][]api.Document{
+			"web.service":   {api.SoftwareDocument},
+			"other.service": {api.ServicesDocument, api.SoftwareDocument},
+		} {
+			poll := skipping(services("b", name, 2), api.SoftwareSummary{BootID: "b"})
+			poll.Skipped.ServicesStartedAt = []int64{2}
+			if a := Must[api.LinkResponse](p)(h.Client.LinkNext(ctx, poll)); !slices.Equal(a.Missing, want) {
+				p.Errorf("with %s it lacks %q, want %q", name, a.Missing, want)
+			}
+		}
+	})
+}
