@@ -28,7 +28,7 @@ type pollState struct {
 func (c *Client) Next(request api.LinkPoll) (api.LinkResponse, error) {
 	request.Missed = !c.polls.lastWasAnswered
 	request.Skipped = c.describeSkipped()
-	p := c.newPoll(request)
+	p, began := c.newPoll(request), c.config.Clock.Moment().Up
 	ctx, end := c.config.Waker.watch(c.ctx)
 	c.send(ctx, &p)
 	wasWoken := end()
@@ -55,7 +55,7 @@ func (c *Client) Next(request api.LinkPoll) (api.LinkResponse, error) {
 		return api.LinkResponse{Missing: missing}, nil
 	}
 	p.Response.Missing = nil // they were never skipped, so polling again at once would not help
-	c.uploads.confirm()
+	c.uploads.confirm(began, c.config.Clock.Moment().Up)
 	c.polls = pollState{lastWasAnswered: true, resentFor: c.polls.resentFor}
 	if p.Response.Declaration != nil {
 		// A control plane with a restored database discards health that refers to a generation of the

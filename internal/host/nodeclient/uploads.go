@@ -1,6 +1,9 @@
 package nodeclient
 
 import (
+	"cmp"
+	"time"
+
 	"muster.internal/api"
 )
 
@@ -23,6 +26,8 @@ type upload struct {
 	digest     string // empty if the document must be sent
 	isDoubtful bool   // the control plane has yet to confirm that it has this digest
 	wasSent    bool   // this process has sent a document of this kind
+
+	savedAt time.Duration // by when an accepted poll's renewal of the document is saved; see confirm
 }
 
 // of returns the record of a kind of document, and creates it if needed.
@@ -65,7 +70,7 @@ func (u *uploads) forget(kind api.Document) {
 func (u *uploads) doubt() {
 	for kind, record := range u.byKind {
 		if kind != api.RefreshDocument && record.digest != "" {
-			record.isDoubtful = true
+			record.isDoubtful, record.savedAt = true, 0
 		}
 	}
 }
@@ -84,10 +89,22 @@ func (u *uploads) doubtful() (digests map[api.Document]string) {
 	return digests
 }
 
-// confirm records that the control plane has accepted a poll with the doubtful digests.
-func (u *uploads) confirm() {
+// renewalSaveTime is how long a replica of musterd may take to save a document that it has renewed from a poll,
+// with room for two late batches.
+const renewalSaveTime = 15 * time.Second
+
+// confirm records that the control plane has accepted a poll with the doubtful digests, which began and ended
+// at the given times since boot. A document that this process has never sent may have been renewed only in
+// the memory of one replica, which could crash or be left. So it stays doubtful for renewalSaveTime.
+func (u *uploads) confirm(began, ended time.Duration) {
 	for _, record := range u.byKind {
-		record.isDoubtful = false
+		if !record.isDoubtful {
+			continue
+		}
+		record.savedAt = cmp.Or(record.savedAt, began+renewalSaveTime)
+		if record.wasSent || ended >= record.savedAt {
+			record.isDoubtful, record.savedAt = false, 0
+		}
 	}
 }
 

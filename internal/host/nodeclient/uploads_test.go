@@ -8,6 +8,7 @@ import (
 	"path"
 	"strings"
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -21,6 +22,7 @@ type digestPlane struct {
 	requests    []string
 	declaration *resource.Declaration
 	pollErr     *api.Problem
+	holds, up   time.Duration // how long a poll takes, and the node's uptime
 }
 
 func (p *digestPlane) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -34,6 +36,7 @@ func (p *digestPlane) RoundTrip(r *http.Request) (*http.Response, error) {
 	if err := json.NewDecoder(r.Body).Decode(&poll); err != nil {
 		return nil, err
 	}
+	p.up += p.holds
 	name, response := "poll", api.LinkResponse{Declaration: p.declaration}
 	if poll.Skipped != nil {
 		name = map[bool]string{true: "start", false: "ask"}[poll.Skipped.Starting]
@@ -65,7 +68,7 @@ func (emptyStore) IsReplaced() bool                       { return false }
 func TestUploads(t *testing.T) {
 	var (
 		c         *Client
-		plane     = &digestPlane{stored: map[api.Document]string{}}
+		plane     = &digestPlane{stored: map[api.Document]string{}, holds: time.Minute}
 		uploadErr error
 		trims     bool
 	)
@@ -75,7 +78,8 @@ func TestUploads(t *testing.T) {
 			t.Fatal(err)
 		}
 		addresses.Transport = func(client.Trust) http.RoundTripper { return plane }
-		c, err = New(t.Context(), Config{Addresses: addresses, Clock: NewSystemClock("b"), Store: emptyStore{}})
+		clock := SystemClock{Boot: "b", Uptime: func() time.Duration { return plane.up }}
+		c, err = New(t.Context(), Config{Addresses: addresses, Clock: clock, Store: emptyStore{}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -126,6 +130,12 @@ func TestUploads(t *testing.T) {
 	restart()
 	send("a new node", "start health report owned refresh profile poll", all...)
 	send("nothing has changed", "poll", owned, api.Profile{}, []api.PlacementHealth{})
+	restart()
+	plane.holds = 10 * time.Second
+	send("a short first poll", "start", all...)
+	send("before the replica must have saved its renewals", "ask", owned)
+	send("afterward", "poll", owned)
+	plane.holds = time.Minute
 	restart()
 	send("after a restart", "start", all...)
 	plane.declaration = &resource.Declaration{Generation: 1, Resources: []resource.Resource{}}
