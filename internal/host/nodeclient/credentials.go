@@ -113,7 +113,9 @@ func (c *Client) certify(forceRenew, forceRekey bool) error {
 		}
 		forceRenew, forceRekey = false, false // if still needed, the control plane requests renewal or rotation again
 	}
-	if forceRekey && c.identity.Valid(now) {
+	// Only a certificate that the control plane accepts can fetch the next key. After a renewal, the
+	// control plane asks for the rotation again.
+	if forceRekey && !forceRenew && c.identity.Valid(now) {
 		return c.rotateKey()
 	}
 	if c.identity.Fresh(now) && !forceRenew && !c.mustConfirmCA() {
