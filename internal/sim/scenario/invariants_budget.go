@@ -247,7 +247,8 @@ func (b *invariants) checkRestarts(p *process) {
 	all := w.processesOf(p.module)
 	restarting := map[*machine]bool{}
 	for _, other := range all {
-		if other.restarted && w.now.Before(other.listensAt) {
+		// A placement that its node's removal has ended will not come back, so it holds no place in the batch.
+		if other.restarted && w.now.Before(other.listensAt) && !other.m.isLeaving() {
 			restarting[other.m] = true
 		}
 	}
@@ -255,6 +256,9 @@ func (b *invariants) checkRestarts(p *process) {
 		w.fail("%s is restarting on %d nodes at once, want at most %d", p.module, len(restarting), limit)
 	}
 }
+
+// isLeaving reports whether the planner has decided to end the machine's placements for its removal.
+func (m *machine) isLeaving() bool { return m.removal != nil && m.removal.decided }
 
 // checkCanary fails if a version that cannot pass verification runs on more placements
 // than its rollout's canary size.
@@ -278,8 +282,7 @@ func (b *invariants) checkCanary(p *process) {
 	}
 	var nodes []string
 	for _, other := range w.processesOf(p.module) {
-		isLeaving := other.m.removal != nil && other.m.removal.decided
-		replaced := isLeaving || slices.Contains(v.drained, other.placement)
+		replaced := other.m.isLeaving() || slices.Contains(v.drained, other.placement)
 		if other.image == p.image && other.onFailingNode == p.onFailingNode && !replaced {
 			nodes = append(nodes, other.m.name)
 		}
