@@ -83,7 +83,8 @@ func DocumentDigest(v any) (kind Document, digest string) {
 }
 
 // withoutReadings returns h without what an agent learns only some time after its start: the switch
-// ports, and those results of disks' health checks that show no fault.
+// ports, and those results of disks' health checks that show no fault. It also leaves out the boot in which
+// no memory error was counted, because a reboot would otherwise change the digest of unchanged hardware.
 func withoutReadings(h Hardware) Hardware {
 	h.NICs = slices.Clone(h.NICs)
 	for i := range h.NICs {
@@ -97,6 +98,9 @@ func withoutReadings(h Hardware) Hardware {
 		}
 	}
 	h.DiskVerdicts = faults
+	if e := h.MemoryErrors; e != nil && len(e.Counters) == 0 && e.RetiredKiB == 0 {
+		h.MemoryErrors = &MemoryErrors{Controllers: e.Controllers}
+	}
 	return h
 }
 
