@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/clock"
 )
 
 // This file is the disruption budget, which limits how many placements of a module, and how many
@@ -105,6 +106,9 @@ func (p *plan) isReliable(mod *moduleState, n *node, at int) bool {
 	}
 	if seen.Since.IsZero() || seen.HealthyFor >= period || p.input.previewSkipsWaits {
 		return true
+	}
+	if clock.IsFuture(n.input.Seen.HealthAt, p.input.CreatedAt) {
+		return true // the report is older than a correction of the control plane's clock, which could make the wait last for years
 	}
 	// HealthAt moves whenever the health of any placement on the node changes. Credit the time for which
 	// this placement was already healthy then, so that a flapping neighbor does not restart the wait.

@@ -256,6 +256,15 @@ func TestRecoveredPlacementMustStayHealthy(t *testing.T) {
 	f.expectVersions("1-1")
 }
 
+func TestHealthReportedByAClockThatWasAheadDelaysNothing(t *testing.T) {
+	f := appFleet(t, 3, "a", threeReplicas+holdsData)
+	seen := f.node("n1").Seen
+	seen.HealthAt, seen.Placements[0].Since = f.now.Add(24*time.Hour), f.now.Add(-time.Hour)
+	f.node("n2").Policy = api.PolicyQuiesce
+	f.plan()
+	f.expectVersions("1-1")
+}
+
 func TestDependencyOutlivesOldVersion(t *testing.T) {
 	f := appFleet(t, 3, "a", threeReplicas+holdsData)
 	f.want(`{"module":"client","version":1,"after":["app"],` + eachNode + `,"resources":[{"service":{"name":"client"}}]}`)
