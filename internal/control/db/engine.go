@@ -333,7 +333,7 @@ func (*postgres) classifyError(err error) errorClass {
 			return retryable
 		}
 		return uniqueViolation
-	case "53100", "53200": // disk full, out of memory
+	case "53100": // disk full
 		return outOfSpace
 	case "25006": // read-only: a standby, or a server that is failing over
 		return unavailable

@@ -293,8 +293,12 @@ func (m *monitor) afterConnect(ctx context.Context, c *pgx.Conn) error {
 //
 // The lock is first taken for the session, and then handed to the transaction. If the transaction
 // itself waited for the lock, its snapshot would lack the previous writer's commit.
+//
+// Because writers take turns, the level SERIALIZABLE would add nothing. It would make PostgreSQL keep
+// each transaction's predicate locks in a fixed-size table for as long as an older serializable
+// transaction is open in any database of the server, and all writes would fail once that table is full.
 var beginPostgresWrite = fmt.Sprintf(`BEGIN; SELECT pg_advisory_lock(%d); COMMIT;
-BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT pg_advisory_xact_lock(%[1]d), pg_advisory_unlock(%[1]d)`, lock.DefaultLockID)
+BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT pg_advisory_xact_lock(%[1]d), pg_advisory_unlock(%[1]d)`, lock.DefaultLockID)
 
 // migrationLock is goose's session lock, except that it waits inside the server instead of polling.
 // That lets the monitor see when a frozen replica holds the lock and blocks another replica.

@@ -2,6 +2,7 @@ package db
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"io"
 	"log/slog"
@@ -32,6 +33,28 @@ func TestKeywordFormSelectsPostgres(t *testing.T) {
 		if _, err := Open(t.Context(), keywords(address)+" password=two tulip=s", nil); err == nil || strings.Contains(err.Error(), "tulip") {
 			t.Errorf("with an unquoted password: %v", err)
 		}
+	}
+}
+
+// PostgreSQL's table of predicate locks belongs to the whole server. Another application's long
+// transaction must not make muster's locks pile up in it.
+func TestWritesLeaveNoLocksBesideLongTransaction(t *testing.T) {
+	t.Parallel()
+	pg, name := newPostgresDatabase(t)
+	d := openDB(t, pg.URL(name))
+	_, otherName := newPostgresDatabase(t)
+	other, err := openRaw(t, "pgx", pg.URL(otherName)).BeginTx(t.Context(), &sql.TxOptions{Isolation: sql.LevelSerializable})
+	check(t, err)
+	defer other.Rollback()
+	_, err = other.Exec("CREATE TABLE orders (id bigint)")
+	check(t, err)
+
+	for range 10 {
+		check(t, auditOnce(t, d))
+	}
+	const predicateLocks = "pg_locks l JOIN pg_database d ON d.oid = l.database WHERE l.mode = 'SIReadLock' AND d.datname = current_database()"
+	if n := count(t, openRaw(t, "pgx", pg.URL(name)), predicateLocks); n != 0 {
+		t.Errorf("committed writes still hold %d predicate locks, want 0", n)
 	}
 }
 
