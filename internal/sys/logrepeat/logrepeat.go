@@ -90,21 +90,22 @@ func (l *Limiter) startInterval(kind string, previous map[string]int) *kindState
 }
 
 // NewHandler returns a handler that limits warnings and errors, and passes all records on to
-// next. A summary is the last omitted record, with the number of omitted records in the attribute
-// "repeated".
-func NewHandler(next slog.Handler) slog.Handler { return handler{next, new(Limiter)} }
+// next. It limits the records with the same message, and also those with the same error, because one
+// outage makes many different tasks fail. A summary is the last omitted record, with the number of
+// omitted records in the attribute "repeated".
+func NewHandler(next slog.Handler) slog.Handler { return handler{next, new(Limiter), new(Limiter)} }
 
 type handler struct {
 	slog.Handler
-	limiter *Limiter
+	byMessage, byCause *Limiter
 }
 
 func (h handler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return handler{h.Handler.WithAttrs(attrs), h.limiter}
+	return handler{h.Handler.WithAttrs(attrs), h.byMessage, h.byCause}
 }
 
 func (h handler) WithGroup(name string) slog.Handler {
-	return handler{h.Handler.WithGroup(name), h.limiter}
+	return handler{h.Handler.WithGroup(name), h.byMessage, h.byCause}
 }
 
 func (h handler) Handle(ctx context.Context, r slog.Record) error {
@@ -116,24 +117,29 @@ func (h handler) Handle(ctx context.Context, r slog.Record) error {
 		last.AddAttrs(slog.Int("repeated", omitted))
 		_ = h.Handler.Handle(context.Background(), last) // an error in logging cannot be logged
 	}
-	if !h.limiter.Allow(r.Message, subjectOf(r), summarize) {
+	subject, cause := describe(r)
+	if !h.byMessage.Allow(r.Message, subject, summarize) {
+		return nil
+	}
+	if cause != "" && !h.byCause.Allow(cause, r.Message+"\x00"+subject, summarize) {
 		return nil
 	}
 	return h.Handler.Handle(ctx, r)
 }
 
-// subjectOf returns the attributes that name what a record is about. It leaves out numbers,
-// durations and errors, because those differ between repetitions.
-func subjectOf(r slog.Record) string {
-	var subject strings.Builder
+// describe returns the attributes that name what a record is about, and the text of its error, if any.
+// The subject leaves out numbers, durations and errors, because those differ between repetitions.
+func describe(r slog.Record) (subject, cause string) {
+	var names strings.Builder
 	r.Attrs(func(a slog.Attr) bool {
 		_, isError := a.Value.Any().(error)
-		describesFailure := isError || a.Key == "error" || a.Key == "cause"
-		isText := a.Value.Kind() == slog.KindString || a.Value.Kind() == slog.KindAny
-		if isText && !describesFailure {
-			subject.WriteString(a.Value.String() + "\x00")
+		switch kind := a.Value.Kind(); {
+		case isError || a.Key == "error" || a.Key == "cause":
+			cause = a.Value.String()
+		case kind == slog.KindString || kind == slog.KindAny:
+			names.WriteString(a.Value.String() + "\x00")
 		}
 		return true
 	})
-	return subject.String()
+	return names.String(), cause
 }

@@ -1,6 +1,7 @@
 package logrepeat
 
 import (
+	"errors"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -64,5 +65,23 @@ func TestOutageIsSummarized(t *testing.T) {
 		time.Sleep(3 * Interval)
 		want("node failed", maxSubjects+1)
 		want("repeated=990", 1)
+	})
+}
+
+func TestTasksThatFailForOneCauseAreSummarized(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		var out lockedBuilder
+		log := slog.New(NewHandler(slog.NewTextHandler(&out, nil)))
+		for i := range 40 {
+			log.Warn(fmt.Sprint("task ", i, " failed"), "error", errors.New("the database is not responding"))
+		}
+		log.Warn("task 39 failed", "error", errors.New("the disk is full"))
+		time.Sleep(3 * Interval)
+		synctest.Wait()
+		for text, want := range map[string]int{"not responding": maxSubjects + 1, "repeated=30\n": 1, "the disk is full": 1} {
+			if got := strings.Count(out.String(), text); got != want {
+				t.Errorf("%q occurs %d times, want %d:\n%s", text, got, want, out.String())
+			}
+		}
 	})
 }
