@@ -104,7 +104,7 @@ package: ## build deb, rpm and Arch packages and tarballs for amd64 and arm64, t
 packages: ## install QEMU, firmware and the other programs of the lab and of CI
 	scripts/packages --system
 
-benchmarks: ## run the benchmarks of docs/contributing/benchmarks.md and write its tables; takes two hours and needs root (BASELINE=git revision, PART='plan storm')
+benchmarks: ## run the benchmarks of docs/contributing/benchmarks.md and write its tables; takes hours and needs root (BASELINE=git revision, PART='plan storm')
 	scripts/benchmarks '$(BASELINE)' $(PART)
 
 bench: ## compare the booter with Kea, coredhcp, dnsmasq, atftpd and nginx; needs root (BENCH='-rounds 3')
