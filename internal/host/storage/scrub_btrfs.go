@@ -9,6 +9,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"runtime"
 	"time"
 	"unsafe"
 
@@ -213,7 +214,7 @@ func scrubRange(f *os.File, device, startOffset uint64, last deviceExtent, found
 		uncorrectable, corrected int64 // sectors
 		_                        [111]uint64
 	}{device: device, start: startOffset, end: last.offset + last.length}
-	err := btrfsCall(f, btrfsScrub, unsafe.Pointer(&args))
+	err := withSignalsBlocked(func() error { return btrfsCall(f, btrfsScrub, unsafe.Pointer(&args)) })
 	const sectorSize = 4096
 	found.RepairedBytes += args.corrected * sectorSize
 	if err != nil {
@@ -221,6 +222,21 @@ func scrubRange(f *os.File, device, startOffset uint64, last deviceExtent, found
 	}
 	found.Unrepaired += args.uncorrectable
 	return nil
+}
+
+// withSignalsBlocked calls f on a thread that blocks the standard signals, which other threads then receive.
+// Recent kernels abort a scrub for any signal to its thread, such as SIGCHLD, or the SIGURG with which Go
+// preempts goroutines.
+func withSignalsBlocked(f func() error) error {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	var blocked, previous unix.Sigset_t
+	blocked.Val[0] = 1<<31 - 1 // signals 1 to 31
+	if err := unix.PthreadSigmask(unix.SIG_BLOCK, &blocked, &previous); err != nil {
+		return err
+	}
+	defer unix.PthreadSigmask(unix.SIG_SETMASK, &previous, nil)
+	return f()
 }
 
 // interruptScrub cancels the scrub of the btrfs file system at dir, whichever process runs it. The agent's own

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -171,6 +172,22 @@ func testInterruptedScrub(y *poolFixture) {
 	}
 }
 
+// underSignals calls f while its thread receives the signal with which Go preempts goroutines.
+func underSignals(f func()) {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	thread := unix.Gettid()
+	var sender sync.WaitGroup
+	defer sender.Wait()
+	sender.Go(func() {
+		for range 2000 {
+			unix.Tgkill(os.Getpid(), thread, unix.SIGURG)
+			time.Sleep(100 * time.Microsecond) // pacing: the signals are load
+		}
+	})
+	f()
+}
+
 func testCorruptedDataDisk(y *poolFixture, device string) {
 	at, block := y.TempDir(), bytes.Repeat([]byte("only copy"), 100)
 	hosttest.MustRun(y.T, "mkfs.btrfs", "-q", device)
@@ -183,7 +200,7 @@ func testCorruptedDataDisk(y *poolFixture, device string) {
 	corruptData(y.T, device, 13<<20, 21<<20) // the first data extent of a new file system
 	s, clock := y.newScrubber(at)
 	clock.pass(2 * inventory.ScrubPeriod)
-	y.scrub(s)
+	underSignals(func() { y.scrub(s) })
 	p := s.DataDiskStatus()[at]
 	if p == nil || p.Scrub.Unrepaired == 0 || !strings.HasPrefix(p.Health(), "damaged") {
 		y.Fatalf("the data disk: %+v", p)
