@@ -117,7 +117,12 @@ func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 		s.rememberFormerServices(e, w.Declaration)
 	}
 	w.Root = initrd.RootID(e.linuxMachine().Root)
-	w.Declaration = e.linuxMachine().DataDisks.GuardEncryptedDisks(w.Declaration)
+	w.Declaration = e.linuxMachine().DataDisks.GuardDisks(w.Declaration)
+	if !w.DryRun {
+		if err := e.linuxMachine().DataDisks.MarkMountedDisks(w.Declaration); err != nil {
+			e.logf("cannot mark a disk as mounted, so its containers cannot start: %v", err)
+		}
+	}
 
 	r, err := agent.Apply(w, newAgentUpdater(drivers, s.path), s.ledger)
 	s.stateDisk = drivers.StateOn()

@@ -201,6 +201,9 @@ func (k *DiskDriver) Put(want *resource.DataDisk, current resource.State) error 
 	case current != nil:
 		return k.keepMount(want, current)
 	}
+	if err := atomicfile.RemoveIfExists(k.m.mountedMark(want.ID)); err != nil {
+		return err
+	}
 	if want.Encrypted {
 		return k.putEncrypted(want)
 	}
@@ -234,14 +237,12 @@ func (k *DiskDriver) keepMount(want *resource.DataDisk, current resource.State) 
 		return fmt.Errorf("something else is mounted at %s: %s %s on %s",
 			want.Path, filesystem, cmp.Or(id, "unknown"), cmp.Or(current[resource.FieldIdentity], "unknown"))
 	}
-	if want.Encrypted {
-		if current[resource.FieldEncrypted] != resource.Yes {
-			return errors.New("the disk was formatted without encryption, and cannot be encrypted in place; " +
-				"remove it from the fleet, erase it and adopt it again")
-		}
-		if err := os.MkdirAll(k.m.mountedMark(want.ID), 0o755); err != nil {
-			return err
-		}
+	if want.Encrypted && current[resource.FieldEncrypted] != resource.Yes {
+		return errors.New("the disk was formatted without encryption, and cannot be encrypted in place; " +
+			"remove it from the fleet, erase it and adopt it again")
+	}
+	if err := os.MkdirAll(k.m.mountedMark(want.ID), 0o755); err != nil {
+		return err
 	}
 	return k.saveRecord(want, d)
 }
@@ -382,7 +383,7 @@ func (k *DiskDriver) checkStateNotHidden(at string) error {
 }
 
 // mount mounts device at the declared path, without following symbolic links. device is the path of the disk d,
-// or of the decrypted volume on d.
+// or of the decrypted volume on d. It then creates the marker that lets the disk's containers start.
 func (k *DiskDriver) mount(want *resource.DataDisk, d api.Disk, device string) error {
 	if err := k.checkStateNotHidden(want.Path); err != nil {
 		return err
@@ -410,7 +411,7 @@ func (k *DiskDriver) mount(want *resource.DataDisk, d api.Disk, device string) e
 	if err != nil {
 		return fmt.Errorf("mounting %s (%s) at %s: %w", d.Path, d.Describe(), want.Path, err)
 	}
-	return nil
+	return os.MkdirAll(k.m.mountedMark(want.ID), 0o755)
 }
 
 // holdsState reports whether the agent's state is on the file system mounted at a path.
@@ -453,7 +454,8 @@ func (k *DiskDriver) Remove(at string) error {
 		return err
 	}
 	removeMountPoint(at)
-	return k.deleteRecord(current[resource.FieldID])
+	id := current[resource.FieldID]
+	return errors.Join(atomicfile.RemoveIfExists(k.m.mountedMark(id)), k.deleteRecord(id))
 }
 
 // unmount unmounts the disk at a path, and closes its volume if it is encrypted. flags are those of umount2(2).

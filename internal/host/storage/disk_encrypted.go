@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"path"
-	"path/filepath"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -70,10 +69,6 @@ func (m *DataDisks) closeWhenIdle(id string) error {
 	return nil
 }
 
-// mountedMark returns the path of a marker directory that exists only while the encrypted disk with
-// the given ID is mounted. See GuardEncryptedDisks.
-func (m *DataDisks) mountedMark(id string) string { return filepath.Join(m.Run, "unlocked", id) }
-
 // locked wraps reason, which says why the key of a disk is not available, in agent.ErrLocked.
 func locked(reason error) error { return fmt.Errorf("%w: %w", agent.ErrLocked, reason) }
 
@@ -83,7 +78,7 @@ func (k *DiskDriver) putEncrypted(want *resource.DataDisk) error {
 	if err := k.checkStateNotHidden(want.Path); err != nil {
 		return err
 	}
-	if err := errors.Join(atomicfile.RemoveIfExists(k.m.mountedMark(want.ID)), os.MkdirAll(want.Path, 0o755)); err != nil {
+	if err := os.MkdirAll(want.Path, 0o755); err != nil {
 		return err
 	}
 	// While the disk is not mounted, a workload must not write unencrypted data into the mount point.
@@ -105,10 +100,7 @@ func (k *DiskDriver) putEncrypted(want *resource.DataDisk) error {
 	if err := k.saveRecord(want, d); err != nil {
 		return err
 	}
-	if err := k.mount(want, d, k.m.mappingPath(want.ID)); err != nil {
-		return err
-	}
-	return os.MkdirAll(k.m.mountedMark(want.ID), 0o755)
+	return k.mount(want, d, k.m.mappingPath(want.ID))
 }
 
 // ensureOpen ensures that the disk's volume is open and has the declared file system.

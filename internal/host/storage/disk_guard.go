@@ -1,7 +1,10 @@
 package storage
 
 import (
+	"errors"
+	"os"
 	"path"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -9,26 +12,51 @@ import (
 	"muster.internal/internal/host/driver/systemd"
 )
 
-// GuardEncryptedDisks returns d with additions that keep the workloads of an encrypted disk from
-// starting at boot, before the disk is open. A service gets a drop-in with a condition. A
-// container engine has no conditions, so a container gets a mount whose source exists only while
-// the disk is mounted.
-func (m *DataDisks) GuardEncryptedDisks(d *resource.Declaration) *resource.Declaration {
-	if len(EncryptedDisks(d)) == 0 {
+// mountedMark returns the path of a marker directory that exists only while the disk with the given ID
+// is mounted. See GuardDisks.
+func (m *DataDisks) mountedMark(id string) string { return filepath.Join(m.Run, "mounted", id) }
+
+// MarkMountedDisks creates the missing markers of the unencrypted disks in d that are already mounted, for
+// example by /etc/fstab. The marker of an encrypted disk is a part of its state, which an apply repairs.
+func (m *DataDisks) MarkMountedDisks(d *resource.Declaration) (err error) {
+	for _, k := range declaredDisks(d) {
+		_, statErr := os.Stat(m.mountedMark(k.ID))
+		if statErr == nil || k.Encrypted {
+			continue
+		}
+		current, _, _ := m.mountedAt(k.Path) // the apply reports a disk that cannot be read
+		if current[resource.FieldID] == k.ID {
+			err = errors.Join(err, os.MkdirAll(m.mountedMark(k.ID), 0o755))
+		}
+	}
+	return err
+}
+
+func declaredDisks(d *resource.Declaration) (all []*resource.DataDisk) {
+	for i := range d.Resources {
+		if d.Resources[i].Disk != nil {
+			all = append(all, d.Resources[i].Disk)
+		}
+	}
+	return all
+}
+
+// GuardDisks returns d with additions that keep the workloads of a disk from starting at boot, before
+// the agent has mounted the disk. They would write beneath the mount point, where the disk then hides
+// their data. A service gets a drop-in with a condition. A container engine has no conditions, so a
+// container gets a mount whose source exists only while the disk is mounted.
+func (m *DataDisks) GuardDisks(d *resource.Declaration) *resource.Declaration {
+	declared := declaredDisks(d)
+	if len(declared) == 0 {
 		return d
 	}
 	guarded := *d
 	guarded.Resources = nil
-	needs := map[resource.Ref][]*resource.DataDisk{} // the encrypted disks that each resource depends on
-	var earlier []*resource.DataDisk                 // the encrypted disks that are declared before r
+	needs := map[resource.Ref][]*resource.DataDisk{} // the disks that each resource depends on
 	for _, r := range d.Resources {
-		disks := neededDisks(&r, earlier, needs)
-		if r.Disk != nil && r.Disk.Encrypted {
-			disks = append(disks, r.Disk)
-			earlier = append(earlier, r.Disk)
-		}
+		disks := neededDisks(&r, declared, needs)
 		needs[r.Ref()] = disks
-		// The agent's own service must start without the disks, because the agent opens them.
+		// The agent's own service must start without the disks, because the agent mounts them.
 		mustWait := r.IsWorkload() && !r.Absent && r.Ref().Key() != "muster-host.service"
 		if mustWait && len(disks) > 0 {
 			r.After = slices.Clone(r.After)
@@ -84,7 +112,7 @@ func guardService(r *resource.Resource, disks []*resource.DataDisk, d *resource.
 	if d.Find(resource.NewRef(resource.KindDirectory, dir)) == nil {
 		all = append(all, resource.Resource{Directory: &resource.Directory{Path: dir}})
 	}
-	text := "# muster-host starts this unit once its encrypted disks are open.\n[Unit]\n"
+	text := "# muster-host starts this unit once its disks are mounted.\n[Unit]\n"
 	for _, k := range disks {
 		text += "ConditionPathIsMountPoint=" + strings.ReplaceAll(k.Path, "%", "%%") + "\n"
 	}

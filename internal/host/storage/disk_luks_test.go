@@ -213,9 +213,14 @@ func TestEncryptedDiskCountsAsMounted(t *testing.T) {
 	}
 }
 
-func TestGuardEncryptedDisks(t *testing.T) {
+func TestGuardDisks(t *testing.T) {
+	t.Run("encrypted", func(t *testing.T) { testGuardDisks(t, "true") })
+	t.Run("plain", func(t *testing.T) { testGuardDisks(t, "false") })
+}
+
+func testGuardDisks(t *testing.T, encrypted string) {
 	d, err := resource.Parse("d", []byte(`resources:
-- disk: {id: `+dataID+`a, identity: wwn 1, path: /srv/d, filesystem: xfs, encrypted: true}
+- disk: {id: `+dataID+`a, identity: wwn 1, path: /srv/d, filesystem: xfs, encrypted: `+encrypted+`}
 - directory: {path: /srv/d/objects}
 - service: {name: objects}
   after: ["directory:/srv/d/objects"]
@@ -228,7 +233,7 @@ func TestGuardEncryptedDisks(t *testing.T) {
 	}
 	before := fmt.Sprint(d.Digests())
 	var got []string
-	for _, r := range (&DataDisks{System: &hardware.System{Run: "/run"}}).GuardEncryptedDisks(&d).Resources[2:] {
+	for _, r := range (&DataDisks{System: &hardware.System{Run: "/run"}}).GuardDisks(&d).Resources[2:] {
 		text := fmt.Sprint(r.Ref(), r.After)
 		if r.Container != nil {
 			text += fmt.Sprint(r.Container.Mounts[1:])
@@ -242,7 +247,7 @@ func TestGuardEncryptedDisks(t *testing.T) {
 		"directory:/etc/systemd/system/objects.service.d[]",
 		dropIn + "[][Unit]\nConditionPathIsMountPoint=/srv/d\n",
 		"service:objects.service[directory:/srv/d/objects disk:/srv/d " + dropIn + "]",
-		"container:cc[disk:/srv/d][{/run/unlocked/" + dataID + "a /.muster-disk-" + dataID + "a true false}]",
+		"container:cc[disk:/srv/d][{/run/mounted/" + dataID + "a /.muster-disk-" + dataID + "a true false}]",
 		"container:other[][]",
 		"service:other.service[]",
 	}; !slices.Equal(got, want) {

@@ -33,6 +33,7 @@ func newDiskFixture(t *testing.T) *diskFixture {
 	dir := t.TempDir()
 	sys := fstest.MapFS{"block": &fstest.MapFile{Mode: os.ModeDir | 0o755}}
 	m := &DataDisks{System: &hardware.System{Log: slog.New(slog.DiscardHandler), Sys: sys, Proc: os.DirFS("/proc"), Dev: "/dev"}}
+	m.Run = filepath.Join(dir, "run")
 	state := filepath.Join(dir, "state")
 	if err := os.Mkdir(state, 0o700); err != nil {
 		t.Fatal(err)
@@ -383,4 +384,35 @@ func TestDataDiskAfterACrash(t *testing.T) {
 		}
 		unix.Unmount(d.Path, 0)
 	}
+}
+
+// A container of a disk can start only while the disk's marker exists.
+func TestMarkerFollowsMount(t *testing.T) {
+	if !ownMounts(t) {
+		return
+	}
+	s := newDiskFixture(t)
+	s.plug(s.newDisk("a"), "1")
+	d := s.declaredDisk("1", "1", "ext4")
+	expectMarker := func(when string, want bool) {
+		t.Helper()
+		if err := s.m.MarkMountedDisks(&resource.Declaration{Resources: []resource.Resource{{Disk: d}}}); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := os.Stat(s.m.mountedMark(d.ID)); (err == nil) != want {
+			t.Errorf("%s: the marker should exist: %t, but: %v", when, want, err)
+		}
+	}
+	expectMarker("before the mount", false)
+	if err := s.Put(d, nil); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Remove(s.m.mountedMark(d.ID)); err != nil {
+		t.Errorf("mounting left no marker: %v", err)
+	}
+	expectMarker("when found mounted", true)
+	if err := s.Remove(d.Path); err != nil {
+		t.Fatal(err)
+	}
+	expectMarker("after the removal", false)
 }
