@@ -10,7 +10,7 @@ import (
 
 // RestartInputs returns the template variables and the secrets whose change restarts a
 // placement of m. These are the variables and secrets used by a workload, a disk, the network, or a
-// resource named in restart_on or reload_on. Variables that are fixed for a placement, such as
+// resource that restarts or reloads a workload. Variables that are fixed for a placement, such as
 // placement.name, are omitted. Both lists are sorted.
 func (m *Module) RestartInputs() (variables, secrets []string) {
 	sample := m.sampleValues("sample-1", "1")
@@ -18,6 +18,7 @@ func (m *Module) RestartInputs() (variables, secrets []string) {
 	for _, list := range m.ResourceLists() {
 		// Resources are matched by their Refs, which may contain variables, so fill in sample values.
 		filled, _ := Fill(list, sample) // cannot fail for a module that has passed Validate
+		filled = resource.WithMountTriggers(filled)
 		var triggers []resource.Ref
 		for i := range filled {
 			triggers = append(triggers, filled[i].Triggers()...)

@@ -137,9 +137,9 @@ func (c *change) ownReaders() (all []api.NodeImpact) {
 				readers = append(readers, n.Own[j].Ref())
 			}
 		}
-		for j := range n.Own {
-			if slices.ContainsFunc(n.Own[j].Triggers(), func(r resource.Ref) bool { return slices.Contains(readers, r) }) {
-				restarted = append(restarted, n.Own[j].Ref())
+		for _, own := range resource.WithMountTriggers(n.Own) {
+			if slices.ContainsFunc(own.Triggers(), func(r resource.Ref) bool { return slices.Contains(readers, r) }) {
+				restarted = append(restarted, own.Ref())
 			}
 		}
 		if len(readers) > 0 && !(&node{input: n}).hasLeftFleet() {

@@ -154,6 +154,8 @@ type applier struct {
 // only its dependents. A ledger error aborts the apply and is returned, because a
 // change that cannot be recorded must not be made.
 func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
+	w.Declaration = new(*w.Declaration)
+	w.Declaration.Resources = resource.WithMountTriggers(w.Declaration.Resources)
 	a := &applier{
 		Work:      w,
 		machine:   m,
