@@ -174,5 +174,8 @@ func (s *Driver) start(u *unit) error {
 			return fmt.Errorf("cannot start %s, which must not run twice: %s", u.id, describeSurvivor(u, pid))
 		}
 	}
+	if u.lostDaemon { // systemd skips the start of a unit that it considers active
+		return s.runJob(u.id, "restart", s.bus.RestartUnitContext)
+	}
 	return s.runJob(u.id, "start", s.bus.StartUnitContext)
 }

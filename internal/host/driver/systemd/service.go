@@ -128,6 +128,7 @@ type unit struct {
 	file                  string   // UnitFileState, such as enabled or static
 	stale                 bool     // the unit's files have changed since systemd loaded them
 	canReload             bool
+	lostDaemon            bool   // see hasLostDaemon
 	invocation            []byte // identifies the current run
 	serviceType, result   string
 	slice, cgroup         string
@@ -169,6 +170,7 @@ func (s *Driver) readUnit(name string) (*unit, error) {
 	u.canReload, _ = all["CanReload"].(bool)
 	u.invocation, _ = all["InvocationID"].([]byte)
 	u.wantedBy = dependents(all)
+	u.lostDaemon = hasLostDaemon(func(name string) string { return fmt.Sprint(all[name]) })
 	u.restarts, _ = all["NRestarts"].(uint32)
 	_, u.uptime = activeSince(all)
 	u.exitCode, _ = all["ExecMainCode"].(int32)
@@ -240,7 +242,7 @@ func (u *unit) isEnabled() bool {
 }
 
 func (u *unit) isRunning() bool {
-	return u.active == "active" || u.active == "reloading" || u.active == "refreshing"
+	return !u.lostDaemon && slices.Contains([]string{"active", "reloading", "refreshing"}, u.active)
 }
 
 // hasProcesses is like isRunning, but includes a unit that is starting or stopping.
@@ -282,7 +284,7 @@ func (s *Driver) Read(name string) (resource.State, error) {
 			state[resource.FieldFailure] = fmt.Sprintf("its program keeps exiting, and systemd has restarted it %d times; "+
 				"see journalctl -u %s", u.restarts, name)
 		}
-	} else if u.active == "failed" || strings.HasPrefix(u.sub, "auto-restart") {
+	} else if u.active == "failed" || u.lostDaemon || strings.HasPrefix(u.sub, "auto-restart") {
 		state[resource.FieldFailure] = u.failure()
 	}
 	return state, nil
@@ -604,6 +606,8 @@ var resultReasons = map[string]string{
 func (u *unit) failure() string {
 	reason := cmp.Or(resultReasons[u.result], "its program exited")
 	switch {
+	case u.lostDaemon:
+		return lostDaemonReason
 	case u.exitCode == exitedCode && u.exitStatus != 0:
 		return fmt.Sprintf("%s (exit status %d)", reason, u.exitStatus)
 	case u.exitCode > exitedCode:

@@ -15,7 +15,9 @@ import (
 // with one systemctl command.
 func RunStates(names []string, timeout time.Duration) ([]agent.RunState, error) {
 	out := &tool.Tail{Limit: 1024 * (len(names) + 1)}
-	command := []string{"systemctl", "show", "--property=LoadState,ActiveState,SubState,Type,Result,ExecMainCode,ExecMainStatus,InvocationID,NRestarts", "--"}
+	const properties = "LoadState,ActiveState,SubState,Type,Result,ExecMainCode,ExecMainStatus,InvocationID,NRestarts," +
+		"SourcePath,StateChangeTimestampMonotonic,ActiveEnterTimestampMonotonic"
+	command := []string{"systemctl", "show", "--property=" + properties, "--"}
 	if err := tool.RunTo(out, append(command, names...), timeout, nil); err != nil {
 		return nil, tool.WithOutput(err, out.String())
 	}
@@ -47,6 +49,8 @@ func unitProblem(name string, p map[string]string) string {
 	failed := cmp.Or(p["Result"], "success") != "success"
 	code, _ := strconv.Atoi(p["ExecMainCode"]) // absent for units other than services
 	switch {
+	case hasLostDaemon(func(name string) string { return p[name] }):
+		return name + " failed: " + lostDaemonReason
 	case u.isRunning(), p["Type"] == "oneshot" && u.active == "inactive" && !failed:
 		return ""
 	case p["LoadState"] == "not-found":

@@ -1,6 +1,8 @@
 package systemd
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -34,5 +36,33 @@ func TestParseUnitStates(t *testing.T) {
 	}
 	if _, err := parseUnitStates(names, paragraphs[0]); err == nil {
 		t.Error("incomplete output was accepted")
+	}
+}
+
+func TestDaemonOfInitScript(t *testing.T) {
+	script := filepath.Join(t.TempDir(), "init.d", "old")
+	if err := os.Mkdir(filepath.Dir(script), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	for name, c := range map[string]struct {
+		text, subState, changedAt string // the unit became active at 1
+		lost                      bool
+	}{
+		"the daemon runs":               {"exit 1", "running", "1", false},
+		"it never had a daemon":         {"exit 1", "exited", "1", false},
+		"died, and cannot be asked":     {"exit 0", "exited", "2", true},
+		"died, and the script knows it": {`[ "$1" != status ]`, "exited", "2", true},
+		"only a helper has ended":       {`[ "$1$SYSTEMCTL_SKIP_REDIRECT" = status1 ]`, "exited", "2", false},
+	} {
+		if err := os.WriteFile(script, []byte("#!/bin/sh\n"+c.text), 0o755); err != nil {
+			t.Fatal(err)
+		}
+		problem := unitProblem("old.service", map[string]string{
+			"ActiveState": "active", "SubState": c.subState, "SourcePath": script,
+			"ActiveEnterTimestampMonotonic": "1", "StateChangeTimestampMonotonic": c.changedAt,
+		})
+		if (problem != "") != c.lost {
+			t.Errorf("%s: the problem is %q", name, problem)
+		}
 	}
 }
