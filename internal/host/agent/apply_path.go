@@ -18,12 +18,13 @@ type Remarker interface {
 }
 
 // withRemarks returns a report line with further explanations. If the resource existed before
-// muster took it over, and the backup of the original was lost, it says so. Unless the outcome is ok,
-// it also adds the remarks of the resource's driver.
+// muster took it over, and the backup of the original was lost, it says so. It names the access that a
+// user loses. Unless the outcome is ok, it also adds the remarks of the resource's driver.
 func (a *applier) withRemarks(line resource.Line) resource.Line {
 	if o, _ := a.ledger.Get(line.Ref); o.OriginalLost && !line.Released() {
 		line.AddReason("its original was lost with the agent's state, and cannot be restored")
 	}
+	noteLostAccess(&line)
 	remarker, ok := a.machine.(Remarker)
 	if !ok || line.Outcome == resource.OutcomeOK {
 		return line

@@ -103,6 +103,35 @@ func describeRestoredAccess(o resource.Owned, changes []resource.Difference) str
 	return strings.Join(effects, "; ")
 }
 
+// noteLostAccess adds to a user's report line the groups that the declaration takes away. If the user
+// is left as it is for now, it says which groups and keys the resolution "take" would cost.
+func noteLostAccess(line *resource.Line) {
+	if line.Ref.Kind() != resource.KindUser {
+		return
+	}
+	for _, d := range line.Differences {
+		if d.Is == "" || d.Is == resource.EmptyList {
+			continue
+		}
+		isKept := line.Outcome == resource.OutcomeKept
+		if d.Field == resource.FieldSSHKeys && isKept {
+			line.AddReason("that would remove its SSH keys that are not declared")
+		}
+		if d.Field != resource.FieldGroups {
+			continue
+		}
+		declared := strings.Split(d.Want, ",")
+		lost := slices.DeleteFunc(strings.Split(d.Is, ","), func(group string) bool { return slices.Contains(declared, group) })
+		switch {
+		case len(lost) == 0:
+		case isKept:
+			line.AddReason("that would take it out of the groups " + strings.Join(lost, ","))
+		case line.Outcome == resource.OutcomeChanged:
+			line.AddReason("it loses the groups " + strings.Join(lost, ","))
+		}
+	}
+}
+
 // clearFormerHome revokes the declared SSH keys in a user's previous home directory, if this apply
 // has given the user another home. The keys would work again if the user ever moved back. The two
 // arguments are the user's ledger entry and the user's state, both from before the apply.

@@ -145,3 +145,20 @@ func TestUserThatFailsLosesUndeclaredKeys(t *testing.T) {
 		})
 	}
 }
+
+func TestLostAccessIsNamed(t *testing.T) {
+	m := newFake()
+	l := newLedger(m.powerSupply)
+	m.resources["user:a"] = resource.State{"type": "user", "removing": "", "groups": "adm,docker,sudo", "ssh_keys": "old"}
+	const warning = "that would take it out of the groups adm,sudo; that would remove its SSH keys that are not declared"
+	for _, c := range []struct{ fields, want string }{
+		{"", warning},
+		{", adopt: true", warning},
+		{", adopt: true, resolve: take", "it loses the groups adm,sudo"},
+	} {
+		line := apply(t, m, l, `resources: [{user: {name: a, groups: [docker], ssh_keys: []}`+c.fields+`}]`).Lines[0]
+		if !strings.HasSuffix(line.Reason, c.want) {
+			t.Errorf("with %q, the reason is %q, and should end with %q", c.fields, line.Reason, c.want)
+		}
+	}
+}
