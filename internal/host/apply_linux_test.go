@@ -133,24 +133,25 @@ func TestApplyAdoptRestore(t *testing.T) {
 // endless, and a FIFO blocks.
 func TestAdoptRejectsNonRegularFile(t *testing.T) {
 	for what, plant := range map[string]func(path string) error{
-		"directory": func(path string) error { return os.MkdirAll(path+"/full", 0o755) },
-		"other": func(path string) error {
-			if os.Getuid() == 0 {
-				return unix.Mknod(path, unix.S_IFCHR|0o600, int(unix.Mkdev(1, 5))) // /dev/zero
-			}
-			return unix.Mkfifo(path, 0o600)
-		},
+		"directory":  func(path string) error { return os.MkdirAll(path+"/full", 0o755) },
+		"named pipe": func(path string) error { return unix.Mkfifo(path, 0o600) },
+		"socket":     func(path string) error { return unix.Mknod(path, unix.S_IFSOCK|0o600, 0) },
+		"device":     func(path string) error { return unix.Mknod(path, unix.S_IFCHR|0o600, int(unix.Mkdev(1, 5))) }, // /dev/zero
 	} {
+		if what == "device" && os.Getuid() != 0 {
+			continue
+		}
+		reason := fmt.Sprintf("a %s is at this path, and the declared file cannot adopt it; move it away, or declare another path", what)
 		b := newTestHost(t)
 		if err := plant(filepath.Join(b.dir, "theirs")); err != nil {
 			t.Fatal(err)
 		}
 		file := `resources: [{file: {path: DIR/theirs, content: "ours\n", OWNED}ADOPT}]`
 		code, text := b.run(strings.Replace(file, "ADOPT", "", 1), "apply", "-")
-		if code != exitIncomplete || !strings.Contains(text, "is not managed by the agent") || strings.Contains(text, "+ours") {
+		if code != exitIncomplete || !strings.Contains(text, reason) || strings.Contains(text, "+ours") {
 			t.Errorf("%s: %d %s", what, code, text)
 		}
-		want := fmt.Sprintf("failed   file:DIR/theirs: cannot adopt the existing path: want a file, found type %s\n", what)
+		want := "failed   file:DIR/theirs: " + reason + "\n"
 		adopt := strings.Replace(file, "ADOPT", ", adopt: true", 1)
 		b.expect(adopt, exitFailed, want+"would be: failed (1 failed)\n", "apply", "-", "--dry-run")
 		b.expect(adopt, exitFailed, want+"outcome: failed (1 failed)\n", "apply", "-")

@@ -430,8 +430,8 @@ func (a *applier) claimResource(r *resource.Resource) (o resource.Owned, owned b
 		a.intended[o.Ref] = true
 		a.absent[o.Ref] = current == nil
 		return o, true, nil
-	case r.Adopt && r.Path() != "" && !r.Kind().CanAdopt(current[resource.FieldType]):
-		return o, false, fmt.Errorf("cannot adopt the existing path: want a %s, found type %s", r.Kind(), current[resource.FieldType])
+	case r.Adopt && pathObstacle(r, current) != nil:
+		return o, false, pathObstacle(r, current)
 	case r.Adopt:
 		o.Origin, o.Found = resource.OriginAdopted, current
 		o.Pending = false

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -35,6 +36,16 @@ func (a *applier) withRemarks(line resource.Line) resource.Line {
 	}
 	line.Reason = strings.Join(all, "; ")
 	return line
+}
+
+// pathObstacle returns an error if something is at the path of r that r cannot take over, even by adoption.
+// The second argument is the state of what is there.
+func pathObstacle(r *resource.Resource, current resource.State) error {
+	found := current[resource.FieldType]
+	if !r.Kind().IsPath() || r.Kind().CanAdopt(found) {
+		return nil
+	}
+	return fmt.Errorf("a %s is at this path, and the declared %s cannot adopt it; move it away, or declare another path", found, r.Kind())
 }
 
 // keepUndeclaredPermissions makes a file or directory that existed before muster took it over (adopted

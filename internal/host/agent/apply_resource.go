@@ -205,6 +205,9 @@ func (a *applier) unmanagedLine(r *resource.Resource, current, want resource.Sta
 	if r.Absent {
 		line.Reason = fmt.Sprintf("the agent did not create this %s; set \"adopt\": true and \"resolve\": \"take\" to delete it", r.Kind())
 	}
+	if err := pathObstacle(r, current); err != nil {
+		line.Reason = err.Error()
+	}
 	return line
 }
 

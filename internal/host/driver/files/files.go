@@ -69,7 +69,10 @@ func (p *Driver) Expect(d *resource.Declaration, variables map[string]string) {
 	}
 }
 
-var fileTypes = map[uint32]string{unix.S_IFREG: "file", unix.S_IFDIR: "directory", unix.S_IFLNK: "symlink"}
+var fileTypes = map[uint32]string{
+	unix.S_IFREG: "file", unix.S_IFDIR: "directory", unix.S_IFLNK: "symlink",
+	unix.S_IFIFO: "named pipe", unix.S_IFSOCK: "socket", unix.S_IFCHR: "device", unix.S_IFBLK: "device",
+}
 
 // Read returns the type, owner and mode of a path, the target of a link, and the hash of
 // a regular file. The hash is never cached. A file that is too large to match its
@@ -154,7 +157,7 @@ func (p *Driver) useDeclaredNames(file string, s resource.State, st *unix.Stat_t
 
 func (p *Driver) stateFromStat(st *unix.Stat_t) resource.State {
 	return resource.State{
-		resource.FieldType:    cmp.Or(fileTypes[st.Mode&unix.S_IFMT], "other"),
+		resource.FieldType:    fileTypes[st.Mode&unix.S_IFMT],
 		resource.FieldMode:    resource.FormatMode(st.Mode),
 		resource.FieldOwner:   p.users.LookupName(st.Uid),
 		resource.FieldOwnerID: strconv.Itoa(int(st.Uid)),
@@ -262,7 +265,7 @@ func checkReplaceable(kind resource.Kind, full string, adopt bool, current resou
 	if kind == resource.KindArchive {
 		article = "an"
 	}
-	return fmt.Errorf("refusing to replace the %s at %s with %s %s", found, full, article, kind)
+	return fmt.Errorf("refusing to replace the %s at %s with %s %s; move it away first", found, full, article, kind)
 }
 
 // PutFile writes a file atomically. When it replaces a file, it keeps that file's

@@ -131,9 +131,9 @@ func TestPutFileReplacesNothingElse(t *testing.T) {
 	p, dir := newTestPathDriver(t)
 	path := filepath.Join(dir, "a")
 	for what, make := range map[string]func() error{
-		"directory": func() error { return os.Mkdir(path, 0o755) },
-		"symlink":   func() error { return os.Symlink("/etc/shadow", path) },
-		"other":     func() error { return unix.Mkfifo(path, 0o600) },
+		"directory":  func() error { return os.Mkdir(path, 0o755) },
+		"symlink":    func() error { return os.Symlink("/etc/shadow", path) },
+		"named pipe": func() error { return unix.Mkfifo(path, 0o600) },
 	} {
 		if err := make(); err != nil {
 			t.Fatal(err)
@@ -143,7 +143,7 @@ func TestPutFileReplacesNothingElse(t *testing.T) {
 			t.Errorf("%v is not a %s", current, what)
 		}
 		err := p.PutFile(ownFile(path, ""), "x", false, current)
-		if want := fmt.Sprintf("refusing to replace the %s at %s with a file", what, path); err == nil || err.Error() != want {
+		if want := fmt.Sprintf("refusing to replace the %s at %s with a file; move it away first", what, path); err == nil || err.Error() != want {
 			t.Errorf("got %v, want %s", err, want)
 		}
 		if err := p.PutFile(ownFile(path, ""), "x", false, nil); !errors.Is(err, unix.EEXIST) {
