@@ -11,6 +11,9 @@ import (
 // a crash or a failure, the agent recognizes an existing resource as its own work only by comparing it with
 // that state. Applied must therefore describe everything that the agent has done to the resource.
 
+// reasonNotAsRecorded explains why the agent gives up a resource for which isForeign is true.
+const reasonNotAsRecorded = "it differs from what the agent last recorded, so the agent leaves it as it is"
+
 // isUnproven reports whether the ledger entry o shows only that the agent was about to create a resource.
 // An existing resource then counts as the agent's only if it matches o.Applied. Services and packages are
 // exempt, because installing a declared package may start or install them as a side effect.

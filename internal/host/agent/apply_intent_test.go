@@ -153,10 +153,11 @@ func TestRecoverFromStaleCopy(t *testing.T) {
 		editedByHand bool
 		declared     []string // after the recovery, in order
 		wantManaged  bool
+		wantReason   string // in the first report
 	}{
 		"as declared":    {declared: []string{declare("2"), declare("3")}, wantManaged: true},
-		"edited by hand": {editedByHand: true, declared: []string{declare("2"), declare("3")}},
-		"undeclared":     {editedByHand: true, declared: []string{`{"resources":[]}`}},
+		"edited by hand": {editedByHand: true, declared: []string{declare("2"), declare("3")}, wantReason: reasonNotAsRecorded + `; set "adopt": true and "resolve": "take" to change it`},
+		"undeclared":     {editedByHand: true, declared: []string{`{"resources":[]}`}, wantReason: reasonNotAsRecorded},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := newFake()
@@ -170,11 +171,18 @@ func TestRecoverFromStaleCopy(t *testing.T) {
 			before := maps.Clone(m.resources["file:/a"])
 
 			l = newLedger(m.powerSupply)
-			if _, _, err := Recover(stale, m, l, nil); err != nil {
+			_, rejected, err := Recover(stale, m, l, nil)
+			if err != nil {
 				t.Fatal(err)
 			}
-			for _, text := range c.declared {
-				apply(t, m, l, text)
+			if len(rejected) > 0 {
+				t.Errorf("given up before the apply has decided: %+v", rejected)
+			}
+			for i, text := range c.declared {
+				reason := apply(t, m, l, text).Lines[0].Reason
+				if i == 0 && reason != c.wantReason {
+					t.Errorf("the first report says %q, want %q", reason, c.wantReason)
+				}
 			}
 			if changed := !maps.Equal(m.resources["file:/a"], before); changed != c.wantManaged {
 				t.Errorf("the file has changed: %t, want %t", changed, c.wantManaged)

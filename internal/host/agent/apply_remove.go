@@ -272,7 +272,7 @@ func tryRemoval(o resource.Owned, m Resources, dryRun bool) resource.Line {
 		}
 		return forgottenLine(o.Ref, resource.OutcomeOK, "already removed")
 	case isForeign(o, current):
-		return forgottenLine(o.Ref, resource.OutcomeKept, "it is not the resource that the agent was about to create")
+		return forgottenLine(o.Ref, resource.OutcomeKept, reasonNotAsRecorded)
 	case how == resource.RemovalUnmount && mountedID != o.Applied[resource.FieldID] && mountedID != resource.Gone:
 		return forgottenLine(o.Ref, resource.OutcomeKept, "another file system is now mounted there")
 	case how == resource.RemovalRestore && isAsFound(o, current):

@@ -199,6 +199,9 @@ func (a *applier) unmanagedLine(r *resource.Resource, current, want resource.Sta
 	}
 	line := resource.Line{Outcome: resource.OutcomeKept, Differences: resource.Differences(current, want)}
 	line.Reason = fmt.Sprintf("this %s already existed and is not managed by the agent; %s", r.Kind(), adoptionRemedy(line))
+	if o, _ := a.ledger.Get(r.Ref()); isForeign(o, current) && !a.intended[o.Ref] {
+		line.Reason = reasonNotAsRecorded + "; " + adoptionRemedy(line)
+	}
 	if r.VM != nil {
 		return failedLine("libvirt has a domain of this name that muster did not create, and will not change; rename one of them")
 	}
@@ -343,7 +346,10 @@ func (a *applier) awaitsResolution(r *resource.Resource, o resource.Owned) bool 
 func (a *applier) applyUnchanged(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
 	line := resource.Line{Outcome: resource.OutcomeOK}
 	before := o
-	if o.Pending && (r.Service == nil || isActive(want)) {
+	// A resource that differs from its pending entry is not the result of that intent. The agent only
+	// takes it back, as after the recovery of a lost ledger.
+	isResultOfIntent := o.Pending && !isForeign(o, current)
+	if isResultOfIntent && (r.Service == nil || isActive(want)) {
 		line.Outcome, line.Action = resource.OutcomeChanged, changeAction(r, o, nil, want)
 		// The entry is pending, yet the change has been made. If this apply marked it as pending, an
 		// earlier resource made the change as a side effect, as when a package starts its service.

@@ -9,7 +9,8 @@ import (
 // Confirm decides whether an agent that has lost its ledger (its record of the resources that it manages)
 // may restore the entry o from the control plane's copy of that ledger. It returns the entry to restore,
 // or the reason not to. The resource's current state must match what the entry records; otherwise the
-// resource may belong to someone else by now.
+// resource may belong to someone else by now. If the agent created a resource that does not match, Confirm
+// returns a pending entry, so that the next apply takes the resource back only if it matches its declaration.
 //
 // When the agent takes over an existing file, it backs up the original. hasBackup tells whether that
 // backup still exists. Without it, the agent goes on managing the file, but cannot restore the original.
@@ -29,6 +30,8 @@ func Confirm(o resource.Owned, current resource.State, hasBackup bool) (resource
 		// differences that stopping causes.
 		expected = allowingStop(expected, current)
 	}
+	intent := o
+	intent.Pending = true
 	switch {
 	case o.Ref.Kind() == resource.KindAction:
 		return o, fmt.Errorf("the effect of an action cannot be verified")
@@ -38,6 +41,8 @@ func Confirm(o resource.Owned, current resource.State, hasBackup bool) (resource
 		return o, fmt.Errorf("the control plane's copy of the ledger does not record its applied state")
 	case isUnproven(o) && !current.Satisfies(expected) && !isForeign(o, current):
 		return o, nil // its creation was interrupted, and the next apply finishes it
+	case o.Origin == resource.OriginCreated && !current.Satisfies(expected) && isForeign(intent, current):
+		return intent, nil // the agent may have changed it after it last uploaded its ledger
 	case !current.Satisfies(expected):
 		return o, fmt.Errorf("it has changed since the agent applied it: %s", formatDifferences(resource.Differences(current, expected)))
 	}
@@ -54,9 +59,9 @@ func Confirm(o resource.Owned, current resource.State, hasBackup bool) (resource
 }
 
 // Recover restores entries that are missing from the agent's ledger of owned resources, using the
-// control plane's copy (the mirror). It accepts only entries that match the machine's current state.
+// control plane's copy (the mirror). It accepts the entries that Confirm does.
 // hasBackup reports whether the backup that an entry's Original field names still exists. Recover
-// returns the number of restored entries, and a line with the reason for each rejected one.
+// returns the number of resources that are still as recorded, and a line with the reason for each rejected entry.
 func Recover(
 	mirror []resource.Owned, m Resources, ledger Ledger, hasBackup func(original string) bool,
 ) (restored int, rejected []resource.Line, err error) {
@@ -85,30 +90,15 @@ func Recover(
 			if o.Original != "" && !o.Conflict && !hasBackup(o.Original) {
 				line.AddReason("its original is lost too")
 			}
-			if intent, ok := intentOfStaleEntry(o, current); ok {
-				line.AddReason("it is managed again only if it matches its declaration")
-				if err := ledger.Write(intent); err != nil {
-					return restored, rejected, err
-				}
-			}
 			rejected = append(rejected, line)
 			continue
 		}
 		if err := ledger.Write(o); err != nil {
 			return restored, rejected, err
 		}
-		restored++
+		if !isForeign(o, current) {
+			restored++
+		}
 	}
 	return restored, rejected, ledger.Sync()
-}
-
-// intentOfStaleEntry returns the entry to record for a resource that the agent created, but whose current
-// state differs from the entry o in the control plane's copy of the ledger. The agent may have changed the
-// resource itself after it last uploaded that copy. The returned entry is pending, so the next apply
-// takes the resource back if it matches its declaration, and otherwise leaves it alone.
-//
-// The result ok is false if a pending entry would make the agent the owner without that check.
-func intentOfStaleEntry(o resource.Owned, current resource.State) (intent resource.Owned, ok bool) {
-	o.Pending = true
-	return o, o.Origin == resource.OriginCreated && isForeign(o, current)
 }

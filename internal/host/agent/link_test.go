@@ -355,17 +355,19 @@ func TestConfirm(t *testing.T) {
 		kept    bool
 		want    string // substring of the error
 		then    resource.Origin
+		pending bool
 	}{
 		"as it was left":               {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, current: applied, then: resource.OriginCreated},
 		"created but still pending":    {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied, Pending: true}, current: applied, then: resource.OriginCreated},
 		"gone":                         {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, want: "it no longer exists"},
-		"changed since":                {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, current: found, want: "content is sha256:0 and should be sha256:1"},
+		"changed since":                {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, current: found, then: resource.OriginCreated, pending: true},
+		"adopted, changed since":       {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied}, current: found, want: "content is sha256:0 and should be sha256:1"},
 		"adopted":                      {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1"}, current: applied, kept: true, then: resource.OriginAdopted},
 		"adopted, backup missing":      {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1"}, current: applied, then: resource.OriginAdopted},
 		"in conflict":                  {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1", Conflict: true}, current: found, kept: true, then: resource.OriginAdopted},
 		"a paused service":             {o: service, current: resource.State{"running": "no", "enabled": resource.Blocked}, then: resource.OriginCreated},
 		"a paused container":           {o: container, current: resource.State{"running": "no", "image": "a", "restart": "no"}, then: resource.OriginCreated},
-		"paused, then replaced":        {o: container, current: resource.State{"running": "no", "image": "b"}, want: "image is b"},
+		"paused, then replaced":        {o: container, current: resource.State{"running": "no", "image": "b"}, then: resource.OriginCreated, pending: true},
 		"mirror without applied state": {o: resource.Owned{Ref: file, Origin: resource.OriginCreated}, current: applied, want: "does not record"},
 		"an action":                    {o: resource.Owned{Ref: "action:x", Applied: resource.State{"command": "x"}}, current: applied, want: "action"},
 	} {
@@ -373,7 +375,7 @@ func TestConfirm(t *testing.T) {
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v", name, err)
 		}
-		if err == nil && (got.Origin != c.then || got.Pending || !c.kept && got.Original != "") {
+		if err == nil && (got.Origin != c.then || got.Pending != c.pending || !c.kept && got.Original != "") {
 			t.Errorf("%s: restored as %+v", name, got)
 		}
 	}
