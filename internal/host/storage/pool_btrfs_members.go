@@ -111,6 +111,12 @@ func (b *btrfs) status() (*inventory.Pool, error) {
 	for _, dev := range devices {
 		g.Members = append(g.Members, dev.member())
 	}
+	if g.Uneven {
+		// The kernel keeps a file system writable only if the devices that it knows to be missing hold no
+		// last copy. The data without redundancy is therefore on the other disks. This does not hold for
+		// a disk that was pulled without the kernel noticing, which identifyMembers finds below.
+		g.FaultTolerance = countAbsent(g.Members)
+	}
 	p.Groups = []inventory.PoolGroup{g}
 	disks, err := b.m.poolDisks(disklayout.ContentBtrfs, p.GUID)
 	if err != nil {
@@ -126,6 +132,15 @@ func (b *btrfs) status() (*inventory.Pool, error) {
 	}
 	readScrubRecord(b.m.scrubFile(), guid).addTo(p)
 	return p, nil
+}
+
+func countAbsent(members []inventory.PoolMember) (n int) {
+	for _, m := range members {
+		if m.State == inventory.MemberAbsent {
+			n++
+		}
+	}
+	return n
 }
 
 // A btrfsDevice is one device of a mounted file system.

@@ -37,7 +37,7 @@ func TestMembersOfBtrfs(t *testing.T) {
 	if !ownMounts(t) {
 		return
 	}
-	hosttest.RequirePrograms(t, "mkfs.btrfs", "btrfs", "losetup")
+	hosttest.RequirePrograms(t, "mkfs.btrfs", "btrfs", "losetup", "fallocate")
 	if known, _ := os.ReadFile("/proc/filesystems"); !strings.Contains(string(known), "\tbtrfs\n") {
 		t.Skip("this kernel does not support btrfs")
 	}
@@ -142,6 +142,12 @@ func TestMembersOfBtrfs(t *testing.T) {
 		hosttest.MustRun(t, "btrfs", "device", "scan", "--forget", "/dev/"+names[0]) // as a reboot would
 		y.start()
 		after := y.write("after")
+		// More than the mirrored block groups hold, so that btrfs creates some with a single copy.
+		hosttest.MustRun(t, "fallocate", "-l", "100M", filepath.Join(y.VarDir(), "large"))
+		_, degraded, _ := y.openPool()
+		if !degraded.Groups[0].Uneven || !strings.HasPrefix(degraded.Health(), "degraded") {
+			t.Fatalf("the pool is %s, want degraded with reduced redundancy", degraded.Health())
+		}
 		y.replace(2, 0, "")
 		y.expectHealth("healthy")
 		back()
