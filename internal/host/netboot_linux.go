@@ -26,6 +26,7 @@ import (
 	"muster.internal/internal/host/initrd"
 	"muster.internal/internal/host/linux"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // runInit runs as PID 1. It prepares the machine and supervises the agent. Once the
@@ -99,7 +100,7 @@ func runNetbooted(ctx context.Context, e *env) error {
 	if err := initrd.WriteHostID(facts.UUID); err != nil {
 		return err
 	}
-	boot, cred := agent.Start(args.Mode, facts.UUID, m)
+	boot, cred := m.ChooseRole(args.Mode, facts.UUID, e.pauseForDisks(ctx))
 	e.logf("this machine (%s) starts as %s: %s", facts.UUID, boot.Role, boot.Reason)
 	if args.Local {
 		if boot.Role != agent.RoleNode {
@@ -141,6 +142,25 @@ func runNetbooted(ctx context.Context, e *env) error {
 		}
 	}
 	return announceAndServe(ctx, e, args, facts)
+}
+
+const (
+	// lateDiskWait is how long a booting node waits for the disks of its pool. systemd waits as long for a device.
+	lateDiskWait     = 90 * time.Second
+	lateDiskInterval = 5 * time.Second
+)
+
+// pauseForDisks returns a function that pauses between two attempts to open the pool, and reports whether
+// the node should go on waiting for its disks.
+func (e *env) pauseForDisks(ctx context.Context) func(reason string) bool {
+	deadline := time.Now().Add(lateDiskWait)
+	return func(reason string) bool {
+		e.logf("waiting up to %s for the pool's disks: %s", max(time.Until(deadline), 0).Round(time.Second), reason)
+		if err := ctxtime.Sleep(ctx, lateDiskInterval); err != nil {
+			return false
+		}
+		return time.Now().Before(deadline)
+	}
 }
 
 // startNetwork configures the boot NIC, and then takes the time and the SSH keys from the

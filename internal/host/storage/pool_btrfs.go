@@ -118,6 +118,9 @@ func (b *btrfs) mount(paths []string) error {
 	if err == nil {
 		return nil
 	}
+	if b.m.needsAllDisks {
+		return fmt.Errorf("mounting the btrfs on %s, which may lack a disk: %w", strings.Join(paths, ", "), err)
+	}
 	// A disk may be missing. The kernel allows a degraded mount only if all data is on
 	// the remaining disks.
 	if unix.Mount(paths[0], b.mountPoint(), "btrfs", unix.MS_NOATIME, options+",degraded") == nil {

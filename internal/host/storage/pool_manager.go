@@ -29,9 +29,27 @@ type PoolManager struct {
 	*hardware.System
 
 	surveyed []api.Disk // result of the last disk scan, used to find pools and their members
+	// needsAllDisks is set while disks may still appear. A btrfs pool is then not mounted without one of
+	// its disks, because that disk could not join the mounted pool.
+	needsAllDisks bool
 }
 
 var _ agent.PoolOpener = (*PoolManager)(nil)
+
+// ChooseRole is agent.Start for a machine whose disks may appear late, as those behind a slow controller do.
+// If the machine was booted as a node but cannot open its whole pool, ChooseRole calls pause with the reason,
+// and tries again. Once pause returns false, it makes do with the disks that are there.
+func (m *PoolManager) ChooseRole(mode, serverUUID string, pause func(reason string) bool) (agent.Boot, setup.Credential) {
+	m.needsAllDisks = mode == string(agent.RoleNode)
+	defer func() { m.needsAllDisks = false }()
+	for {
+		boot, cred := agent.Start(mode, serverUUID, m)
+		if boot.Role != agent.RoleEnroll || !m.needsAllDisks {
+			return boot, cred
+		}
+		m.needsAllDisks = pause(boot.Reason)
+	}
+}
 
 // A RootStore holds the root file systems of an open pool.
 type RootStore interface {

@@ -14,6 +14,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/proto/setup"
 )
 
 func TestBtrfsGroup(t *testing.T) {
@@ -158,6 +159,39 @@ func TestMembersOfBtrfs(t *testing.T) {
 		}
 		if _, p, _ := y.openPool(); p == nil || len(p.Groups) != 1 || p.Groups[0].FaultTolerance != 1 || p.Groups[0].Uneven {
 			t.Errorf("the pool is not a mirror again: %+v", p)
+		}
+	})
+	t.Run("disks appear late", func(t *testing.T) {
+		y, names := newPool(t, "mirror", 2)
+		if err := y.WriteCredential(setup.Credential{ServerUUID: me, Attempt: 1, URL: "https://m", APIKey: "mus_planted"}); err != nil {
+			t.Fatal(err)
+		}
+		// boot starts without the disks, and attaches the first few of them, one in each pause.
+		boot := func(appearing int) {
+			t.Helper()
+			if err := (&btrfs{y.PoolManager}).close(""); err != nil {
+				t.Fatal(err)
+			}
+			var late []func()
+			for _, name := range names {
+				late = append(late, y.unplug(name))
+				hosttest.MustRun(t, "btrfs", "device", "scan", "--forget", "/dev/"+name) // as a reboot would
+			}
+			late = late[:appearing]
+			y.ChooseRole("node", me, func(string) bool {
+				if len(late) == 0 {
+					return false
+				}
+				late[0]()
+				late = late[1:]
+				return true
+			})
+		}
+		boot(2)
+		y.expectHealth("healthy")
+		boot(1)
+		if _, p, err := y.openPool(); p == nil || !strings.HasPrefix(p.Health(), "degraded") {
+			t.Errorf("after the wait the pool is %+v, %v; want it open and degraded", p, err)
 		}
 	})
 	t.Run("replaced, pulled while in use", func(t *testing.T) {
