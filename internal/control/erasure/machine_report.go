@@ -154,6 +154,12 @@ func (s *Service) SaveMachineErasureReport(
 				return nil
 			}
 		}
+		// The machine lists its disks again after it has erased them, and one may have appeared meanwhile.
+		if x.Recognized {
+			if err := noteUnapprovedDisks(t, r.NodeID, r.Machine.Disks); err != nil {
+				return err
+			}
+		}
 		receipt, err = findErasureWork(t, r.NodeID)
 		return err
 	})
@@ -192,9 +198,6 @@ func recognizeMachine(t *store.Tx, x *store.MachineErasure, booted api.ErasingMa
 	if _, err := t.Audit(actionBootToErase, store.NodeSubject(x.NodeID), db.Detail{"server_uuid": x.ServerUUID}); err != nil {
 		return "", err
 	}
-	if err := noteUnapprovedDisks(t, x, booted.Disks); err != nil {
-		return "", err
-	}
 	x.Recognized = true
 	x.BootedAt, x.BootProblem = new(t.Now.UTC()), ""
 	if err := t.PutMachineErasure(x); err != nil {
@@ -231,9 +234,13 @@ func refuseBoot(t *store.Tx, x *store.MachineErasure, problem string) error {
 	return t.PutMachineErasure(x)
 }
 
-// noteUnapprovedDisks adds to x.Skipped those of the booted machine's disks that the approval does not
-// cover, such as a disk that was installed after the last inventory.
-func noteUnapprovedDisks(t *store.Tx, x *store.MachineErasure, disks []api.Disk) error {
+// noteUnapprovedDisks adds to the stored erasure's Skipped those of the booted machine's disks that the
+// approval does not cover, such as a disk that was installed after the last inventory.
+func noteUnapprovedDisks(t *store.Tx, nodeID string, disks []api.Disk) error {
+	x, err := store.FindMachineErasure(t, nodeID)
+	if err != nil {
+		return err
+	}
 	// Remove the approved disks from the list, which leaves the unapproved ones.
 	for _, id := range x.ErasureIDs {
 		e, err := store.FindErasure(t, id)
@@ -242,17 +249,23 @@ func noteUnapprovedDisks(t *store.Tx, x *store.MachineErasure, disks []api.Disk)
 		}
 		disks = slices.DeleteFunc(slices.Clone(disks), e.Disk.Matches)
 	}
+	changed := false
 	for _, d := range disks {
 		found := api.SkippedDisk{Disk: disklayout.AtRest(d), Reason: cmp.Or(d.Unusable, api.SkippedUnapproved), Failure: true}
 		i := slices.IndexFunc(x.Skipped, func(s api.SkippedDisk) bool { return s.Disk.Describe() == d.Describe() })
 		switch {
 		case i >= 0 && x.Skipped[i].Missing: // the disk was missing at the approval, and is back
 			x.Skipped[i] = found
+			changed = true
 		case i < 0 && len(x.Skipped) < 2*api.MaxOpenErasures: // the machine must not grow the list without limit
 			x.Skipped = append(x.Skipped, found)
+			changed = true
 		}
 	}
-	return nil
+	if !changed {
+		return nil
+	}
+	return t.PutMachineErasure(x)
 }
 
 // offerErasure updates the erasure of one disk after its machine has booted to erase. A waiting erasure

@@ -315,6 +315,24 @@ func TestMachineErasureFailsForUnusableDrive(t *testing.T) {
 	})
 }
 
+func TestMachineErasureFailsForLateDisk(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		g := newMachineErasureFixture(t, s)
+		MustSucceed(t, g.expunge(g.approval()))
+		g.finish("key", g.boot("key")...)
+		g.self.Disks = append(g.self.Disks, DiskInSlot("sdz", "LATE").Disk)
+		for range 2 { // the first response is lost
+			if !Must[api.MachineErasureReceipt](t)(g.ask("key", g.self)).PowerOff {
+				t.Error("the machine is not told to power off")
+			}
+		}
+		x := g.state()
+		if len(x.Skipped) != 1 || x.FailedSkip() == nil || x.Skipped[0].Disk.Serial != "LATE" {
+			t.Errorf("skipped %+v, want the late disk as a failure", x.Skipped)
+		}
+	})
+}
+
 func TestMachineErasureLeavesRemoteVolumes(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		g := newMachineErasureFixture(t, s)
