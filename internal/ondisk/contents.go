@@ -83,6 +83,9 @@ func Contents(r io.ReaderAt, size int64) ([]api.Content, error) {
 			g.err = p.err
 		}
 	}
+	if len(all) == 0 {
+		all = findBlueStoreCopy(g)
+	}
 	if len(all) == 0 && !isBlank(g) {
 		all = append(all, api.Content{Kind: "unknown"})
 	}
@@ -331,6 +334,23 @@ func splitLabel(label string) (name, stamp string) {
 
 const blueStoreMagic = "bluestore block device\n"
 
+// blueStoreCopies holds the offsets at which Ceph keeps copies of an OSD's label. Ceph recognizes the OSD by
+// any of them, even after the start of the disk was wiped.
+var blueStoreCopies = []int64{1 << 30, 10 << 30, 100 << 30, 1000 << 30}
+
+// superblockCopies holds the offsets at which btrfs and Ceph keep copies of their superblocks.
+var superblockCopies = append([]int64{64 << 20, 256 << 30}, blueStoreCopies...)
+
+// findBlueStoreCopy returns the Ceph OSD that has left a copy of its label in g, or nothing.
+func findBlueStoreCopy(g *region) []api.Content {
+	for _, at := range blueStoreCopies {
+		if id, ok := blueStoreID(g.read(at, 512)); ok {
+			return []api.Content{{Kind: resource.BlueStore, GUID: id}}
+		}
+	}
+	return nil
+}
+
 // BlueStoreLabel returns the text with which the disk of the Ceph OSD with this UUID begins.
 func BlueStoreLabel(id string) string { return blueStoreMagic + id + "\n" }
 
@@ -369,7 +389,7 @@ func ReadSuperblock(r io.ReaderAt) (kind, id string, err error) {
 // system that was wiped only at its ends.
 func BlankThroughout(r io.ReaderAt, size int64) bool {
 	b := make([]byte, 1<<20)
-	for _, at := range []int64{0, 64 << 20, 128 << 20, size / 2, 256 << 30, size - int64(len(b))} {
+	for _, at := range append([]int64{0, 128 << 20, size / 2, size - int64(len(b))}, superblockCopies...) {
 		length := max(0, min(int64(len(b)), size-at)) // 0 for an offset beyond the end of the disk
 		n, err := r.ReadAt(b[:length], max(0, at))
 		if err != nil && err != io.EOF {

@@ -105,6 +105,30 @@ func TestContentsUnknownAndBlank(t *testing.T) {
 	}
 }
 
+func TestBlueStoreLabelCopies(t *testing.T) {
+	const size = 1001 << 30
+	for _, gib := range []int64{1, 10, 100, 1000} {
+		name := hosttest.SparseFile(t, filepath.Join(t.TempDir(), "disk"), size)
+		f, err := os.OpenFile(name, os.O_RDWR, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		if _, err := f.WriteAt([]byte(BlueStoreLabel(id)), gib<<30); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := Contents(f, size); !reflect.DeepEqual(got, []api.Content{{Kind: "bluestore", GUID: id}}) {
+			t.Errorf("a disk with a label at %d GiB contains %+v, %v", gib, got, err)
+		}
+		if err := ZeroSuperblocks(f, 0, size); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := Contents(f, size); err != nil || len(got) > 0 {
+			t.Errorf("after a wipe, a disk with a label at %d GiB contains %+v, %v", gib, got, err)
+		}
+	}
+}
+
 type failingReader struct{}
 
 func (failingReader) ReadAt([]byte, int64) (int, error) { return 0, os.ErrPermission }

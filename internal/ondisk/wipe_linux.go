@@ -55,11 +55,8 @@ func Wipe(name string, size int64, verify func(*os.File) error) error {
 func ZeroSuperblocks(f *os.File, start, size int64) error {
 	const piece = 1 << 20
 	zeros := make([]byte, piece)
-	for _, off := range []int64{
-		0,
-		64 << 20, 256 << 30, // btrfs keeps copies here
-		size - piece, // ZFS, GPT and md keep theirs at the end
-	} {
+	end := size - piece // ZFS, GPT and md keep superblocks at the end
+	for _, off := range append([]int64{0, end}, superblockCopies...) {
 		off = max(off, 0)
 		if n := min(piece, size-off); n > 0 {
 			if _, err := f.WriteAt(zeros[:n], start+off); err != nil {
