@@ -59,6 +59,7 @@ func describe(disk *io.SectionReader) *api.ImageSystem {
 		}
 	}
 	in.findCloudInit()
+	in.checkSELinux()
 	in.Netplan = in.has("/usr/sbin/netplan")
 	settings.Configs = append([]installcheck.File{in.file("/etc/cloud/cloud.cfg")},
 		in.files("/etc/cloud/cloud.cfg.d", ".cfg")...)
@@ -97,6 +98,19 @@ func (in *inspection) files(dir, suffix string) (all []installcheck.File) {
 		}
 	}
 	return all
+}
+
+var selinuxEnforcing = regexp.MustCompile(`(?mi)^\s*SELINUX=["']?enforcing`)
+
+// checkSELinux adds a note to in.Unchecked if the image works only with the right labels on its files. The file
+// system readers cannot read those labels.
+func (in *inspection) checkSELinux() {
+	relabelsItself := in.has("/.autorelabel")
+	if selinuxEnforcing.MatchString(in.file("/etc/selinux/config").Text) && !relabelsItself {
+		in.Unchecked = append(in.Unchecked, "whether the image's files have SELinux labels, without which it cannot start; "+
+			"a vendor's image has them, but relabel one that you built from an archive or changed, "+
+			"for example with virt-customize --selinux-relabel")
+	}
 }
 
 // findCloudInit adds a note to in.Obstacles if the image's cloud-init is missing or disabled. If it cannot

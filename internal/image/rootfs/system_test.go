@@ -241,6 +241,7 @@ func TestObstaclesAndUncheckedParts(t *testing.T) {
 			func(f files) { f["boot/initrd.img-"+release] = "\x02\x21\x4c\x18" }},
 		{"no kernel modules", false, func(f files) { moved(f, "usr/lib/modules/", "") }},
 		{"masked unit", false, func(f files) { f["etc/systemd/system/cloud-init.service"] = "->/dev/null" }},
+		{"SELinux labels", false, func(f files) { f["etc/selinux/config"] = "# SELINUX=disabled\nSELINUX=enforcing\n" }},
 		{"OSTree", false, func(f files) { f["ostree/repo/config"] = "" }},
 	} {
 		all := ubuntu()
