@@ -280,6 +280,16 @@ func ownProgram() (fs.FileInfo, error) {
 	return os.Stat(path)
 }
 
+// isRunningProgram reports whether the file at path is the executable of this process.
+func isRunningProgram(path string) bool {
+	running, err := os.Stat("/proc/self/exe")
+	if err != nil {
+		return false
+	}
+	file, err := os.Stat(path)
+	return err == nil && os.SameFile(running, file)
+}
+
 // saveProven saves the running executable as the last version that connected.
 func saveProven(dir string) error {
 	file := filepath.Join(dir, provenFile)

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"errors"
 	"io/fs"
 	"os"
@@ -116,6 +117,7 @@ func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 	if !w.Local && !w.DryRun {
 		s.rememberFormerServices(e, w.Declaration)
 	}
+	w.RunsInstalledAgent = func() bool { return isRunningProgram(cmp.Or(tarballProgram(localUnitDir), installedProgram)) }
 	w.Root = initrd.RootID(e.linuxMachine().Root)
 	w.Declaration = e.linuxMachine().DataDisks.GuardDisks(w.Declaration)
 	if !w.DryRun {

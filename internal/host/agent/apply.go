@@ -82,6 +82,9 @@ type Work struct {
 	Names       map[string]string // facts and values available to templates
 	Trigger     string
 	Version     string // version of the running agent
+	// RunsInstalledAgent, if not nil, reports whether this process runs the agent's installed executable.
+	// It does not between an update and the restart that follows.
+	RunsInstalledAgent func() bool
 	// Root identifies the running root file system. If a resource was last applied in another root
 	// file system, a difference from its declaration does not count as drift.
 	Root string

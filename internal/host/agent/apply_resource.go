@@ -61,6 +61,10 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 		return failedLine("version %s was rolled back on %s and will not be reinstalled: %s. Declare another version",
 			b.Package, b.At.UTC().Format(time.DateTime), b.Reason), nil
 	}
+	if a.isMislabeledAgent(r, current) {
+		return failedLine("version %s is installed, but its program is version %s. Build the package again under a new version, and declare that",
+			r.Package.Version, a.Version), nil
+	}
 
 	// Establish whether the agent owns the resource, and record that before changing it.
 	o, known := a.ledgerEntry(ref)

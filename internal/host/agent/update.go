@@ -108,3 +108,17 @@ func (b RolledBack) blocksInstall(r *resource.Resource, current resource.State) 
 	}
 	return r.Package.Version == "" && current[resource.FieldVersion] == b.Package
 }
+
+// isMislabeledAgent reports whether r declares a version of the agent's package that is installed, although
+// the installed program is another version. A package's label says nothing about the program inside it, so
+// only the program can tell, once it runs.
+func (a *applier) isMislabeledAgent(r *resource.Resource, current resource.State) bool {
+	if r.Ref() != resource.AgentPackage || a.RunsInstalledAgent == nil {
+		return false
+	}
+	declared := r.Package.Version
+	if declared == "" || current[resource.FieldVersion] != declared {
+		return false
+	}
+	return !IsAgentVersion(declared, a.Version) && a.RunsInstalledAgent()
+}

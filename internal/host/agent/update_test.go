@@ -75,6 +75,34 @@ func TestRolledBackPackage(t *testing.T) {
 	}
 }
 
+func TestMislabeledAgentPackage(t *testing.T) {
+	for name, k := range map[string]struct {
+		declared, installed, running string
+		runsInstalled                bool
+		want                         resource.Outcome
+	}{
+		"the package holds an older build": {"0.1.0-12", "0.1.0-12", "0.1.0-11", true, resource.OutcomeFailed},
+		"the declared build runs":          {"0.1.0-12", "0.1.0-12", "0.1.0-12", true, resource.OutcomeOK},
+		"the restart is still to come":     {"0.1.0-12", "0.1.0-12", "0.1.0-11", false, resource.OutcomeOK},
+		"another version is declared":      {"0.1.0-13", "0.1.0-12", "0.1.0-11", true, resource.OutcomeChanged},
+		"the release of an rpm":            {"0.1.0-1", "0.1.0-1", "0.1.0", true, resource.OutcomeOK},
+	} {
+		m := newFake()
+		m.resources[resource.AgentPackage] = resource.State{resource.FieldType: "installed", resource.FieldVersion: k.installed}
+		text := `{"resources":[{"adopt":true,"resolve":"take","package":{"name":"muster-host","version":"` + k.declared + `"}}]}`
+		line := apply(t, m, newLedger(m.powerSupply), text, func(w *Work) {
+			w.Version = k.running
+			w.RunsInstalledAgent = func() bool { return k.runsInstalled }
+		}).Lines[0]
+		if line.Outcome != k.want {
+			t.Errorf("%s: got %+v, want %s", name, line, k.want)
+		}
+		if k.want == resource.OutcomeFailed && !strings.Contains(line.Reason, "its program is version 0.1.0-11") {
+			t.Errorf("%s: the reason does not name the program's version: %s", name, line.Reason)
+		}
+	}
+}
+
 func TestRollbackEndsWithAnotherInstall(t *testing.T) {
 	packaged, copied := RolledBack{Digest: "two", Package: "2", Restored: "one"}, RolledBack{Digest: "two", Restored: "one"}
 	for _, c := range []struct {
