@@ -352,6 +352,9 @@ func generationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Cond
 			}
 			return "", cmdutil.WithHint(err, "muster machine config report "+n.Ref())
 		}
+		if r.Report.Restarting { // the new version may yet fail, and be rolled back
+			return "node " + name + " to start the new version of its agent", nil
+		}
 		return "", nil
 	}
 }

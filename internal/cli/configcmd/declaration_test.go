@@ -1,0 +1,33 @@
+package configcmd
+
+import (
+	"context"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+// A reportingFleet has the same report for every node.
+type reportingFleet struct {
+	api.Fleet
+	report resource.Report
+}
+
+func (f reportingFleet) NodeReport(context.Context, string) (r api.NodeReport, err error) {
+	r.Report = f.report
+	return r, nil
+}
+
+func TestWaitLastsUntilTheNewAgentRuns(t *testing.T) {
+	for _, restarting := range []bool{true, false} {
+		f := reportingFleet{report: resource.Report{Generation: 2, Outcome: resource.OutcomeChanged, Restarting: restarting}}
+		pending, err := generationIsApplied(f, api.Node{}, 2)(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if waits := pending != ""; waits != restarting {
+			t.Errorf("with Restarting %v, the command waits for %q", restarting, pending)
+		}
+	}
+}
