@@ -1,0 +1,44 @@
+package packaging
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func TestInstallNamesStoppedServices(t *testing.T) {
+	script, err := os.ReadFile("muster.postinstall")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct{ name, flags, succeeds, want string }{
+		{"first installation", "", "daemon-reload", ""},
+		{"upgrade", "--flag", "*", ""},
+		{"after a removal", "--flag", "daemon-reload|*is-enabled*", "muster-booter@eno3 muster-booter muster-backup.timer musterd"},
+	} {
+		dir := t.TempDir()
+		for name, content := range map[string]string{
+			"musterd.env":            "MUSTERD_FLAGS=" + c.flags,
+			"muster-booter.env":      "MUSTER_BOOTER_FLAGS=" + c.flags,
+			"muster-booter-eno3.env": "MUSTER_BOOTER_FLAGS=" + c.flags,
+		} {
+			if err := os.WriteFile(filepath.Join(dir, name), []byte(content+"\n"), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		fakeSystemctl := `systemctl() { case "$*" in ` + c.succeeds + ") ;; *) return 1 ;; esac; }\n"
+		local := strings.NewReplacer("/etc/muster", dir, "/run/systemd/system", dir, "systemd-sysusers", "true").Replace(string(script))
+		out, err := exec.Command("sh", "-c", fakeSystemctl+local).CombinedOutput()
+		if err != nil {
+			t.Fatalf("%s: %v: %s", c.name, err, out)
+		}
+		_, units, _ := strings.Cut(string(out), "systemctl enable --now ")
+		got := slices.Sorted(strings.FieldsSeq(units))
+		if want := slices.Sorted(strings.FieldsSeq(c.want)); !slices.Equal(got, want) {
+			t.Errorf("%s: got %q, want the units %q", c.name, out, want)
+		}
+	}
+}
