@@ -30,9 +30,10 @@ const (
 	httpIdleTime   = 2 * time.Minute
 	httpHeaderSize = 16 << 10
 	httpGrace      = 2 * time.Second // how long responses in flight may continue at shutdown
-	// The write timeout of a file is fileGrace plus one second per slowRate bytes.
-	fileGrace = time.Minute
-	slowRate  = 64 << 10
+	// A response ends once its client has accepted nothing for httpStallTime. One that makes progress may take
+	// up to httpResponseTime, because boot loaders cannot resume a download and would fail at every attempt.
+	httpStallTime    = 3 * time.Minute
+	httpResponseTime = 24 * time.Hour
 	// fileChunk is the number of bytes that a download sends before it yields to other downloads.
 	// Smaller chunks cost more CPU; larger ones are less fair.
 	fileChunk = 4 << 20
@@ -53,6 +54,9 @@ func (b *Booter) runHTTPServer(ctx context.Context, l *connLimit, h http.Handler
 		MaxHeaderBytes: httpHeaderSize, DisableGeneralOptionsHandler: true,
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
 		ConnState: func(c net.Conn, state http.ConnState) {
+			if state == http.StateNew {
+				setStallTimeout(c, httpStallTime)
+			}
 			b.grub.onConnState(c, state)
 			l.onConnState(c, state)
 		},
@@ -81,7 +85,7 @@ func (b *Booter) runHTTPServer(ctx context.Context, l *connLimit, h http.Handler
 // firmware cannot follow redirects. Files are sent with sendfile, which works only as long as the
 // response writer is wrapped in nothing but a fairWriter.
 func (b *Booter) handleHTTP(w http.ResponseWriter, r *http.Request) {
-	http.NewResponseController(w).SetWriteDeadline(time.Now().Add(fileGrace))
+	http.NewResponseController(w).SetWriteDeadline(time.Now().Add(httpResponseTime))
 	b.grub.noteRequest(r)
 	isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
 	if isRead && r.URL.Path == "/healthz" {
@@ -373,8 +377,6 @@ func (b *Booter) serveImageFile(w http.ResponseWriter, r *http.Request, q *fileR
 	defer blob.Close()
 	b.counters.add(countFiles)
 	q.reached(boot.File)
-	// Allow enough time for a client that downloads only slowRate bytes per second.
-	http.NewResponseController(w).SetWriteDeadline(time.Now().Add(fileGrace + time.Duration(f.Size/slowRate)*time.Second))
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("ETag", `"`+strings.TrimPrefix(f.Digest, "sha256:")+`"`)
 	http.ServeContent(fairWriter{w}, r, "", time.Time{}, blob)

@@ -1,6 +1,7 @@
 package booter
 
 import (
+	"bufio"
 	"bytes"
 	"fmt"
 	"io"
@@ -14,6 +15,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"muster.internal/internal/image"
 	"muster.internal/internal/testbed"
@@ -209,6 +212,72 @@ func TestFilesUseSendfile(t *testing.T) {
 	// The start of the file is written with the header; the rest uses sendfile.
 	if spy.files.Load() == 0 || spy.bytes.Load() < int64(len(kernel)-4096) {
 		t.Errorf("%d files, %d bytes of %d left by sendfile", spy.files.Load(), spy.bytes.Load(), len(kernel))
+	}
+}
+
+// A deadlineListener passes on the connections that it accepts, and the write deadlines that they are given.
+type deadlineListener struct {
+	net.Listener
+	conn     atomic.Pointer[net.TCPConn]
+	deadline atomic.Pointer[time.Time]
+}
+
+type deadlineConn struct {
+	*net.TCPConn
+	l *deadlineListener
+}
+
+func (l *deadlineListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	l.conn.Store(c.(*net.TCPConn))
+	return &deadlineConn{c.(*net.TCPConn), l}, nil
+}
+
+func (c *deadlineConn) SetWriteDeadline(at time.Time) error {
+	if !at.IsZero() {
+		c.l.deadline.Store(&at)
+	}
+	return c.TCPConn.SetWriteDeadline(at)
+}
+
+func TestDownloadEndsWhenStalledButNotWhenSlow(t *testing.T) {
+	p := newFakePlane()
+	ref := p.addImage("node-1", kernel, "initrd")
+	p.do(func() { p.policy.Networks = adminNetwork() })
+	p.set(enrolledRecord(1, ref))
+	b, err := Listen(loopbackConfig(t, p))
+	if err != nil {
+		t.Fatal(err)
+	}
+	spy := &deadlineListener{Listener: b.http}
+	b.http = spy
+	start(t, b)
+	waitStaged(t, b, ref)
+	c, err := net.Dial("tcp4", strings.Split(fileURL(b, "52-54-00-77-00-01"), "/")[2])
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	request, _ := http.NewRequest(http.MethodGet, fileURL(b, "52-54-00-77-00-01"), nil)
+	request.Write(c)
+	response, err := http.ReadResponse(bufio.NewReader(c), request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if response.StatusCode != http.StatusOK {
+		t.Fatal(response.Status)
+	}
+	if left := time.Until(*spy.deadline.Load()); left < 12*time.Hour {
+		t.Errorf("a download that makes progress is cut off after %s", left)
+	}
+	raw, _ := spy.conn.Load().SyscallConn()
+	var stall int
+	raw.Control(func(fd uintptr) { stall, _ = unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT) })
+	if stall != 180_000 {
+		t.Errorf("a stalled download ends after %d ms, want 3 minutes", stall)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"syscall"
+	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -35,6 +36,22 @@ func listenUDP(at netip.AddrPort, index int) (*net.UDPConn, error) {
 func listenTCP(at netip.AddrPort, index int) (net.Listener, error) {
 	lc := net.ListenConfig{Control: socketControl(index, func(int) error { return nil })}
 	return lc.Listen(context.Background(), "tcp4", at.String())
+}
+
+// setStallTimeout makes the kernel end a TCP connection whose peer has accepted no data for the duration d
+// (RFC 5482). That fails only for a connection that is closed already.
+func setStallTimeout(c net.Conn, d time.Duration) {
+	socket, ok := c.(syscall.Conn)
+	if !ok {
+		return
+	}
+	raw, err := socket.SyscallConn()
+	if err != nil {
+		return
+	}
+	raw.Control(func(fd uintptr) {
+		unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(d.Milliseconds()))
+	})
 }
 
 // socketControl returns a net.ListenConfig.Control function. That function binds the socket to the

@@ -13,21 +13,35 @@ import (
 	"time"
 )
 
-// fetchTimeout is the time limit for downloading a file of an image.
-const fetchTimeout = 30 * time.Minute
+// booterSilence is how long the download of an image's file may go without data. A download that makes
+// progress has no limit here, because the next attempt would start over on the same slow link.
+const booterSilence = 5 * time.Minute
+
+// A progressWriter calls a function for each write, and discards the data.
+type progressWriter func()
+
+func (w progressWriter) Write(p []byte) (int, error) {
+	w()
+	return len(p), nil
+}
 
 // FromBooter downloads a URL from the booter into the named file, and verifies the content against the
 // given hexadecimal SHA-256 sum. It deletes what it has written if the download or the verification fails.
-func FromBooter(ctx context.Context, url, sum, file string) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
-	defer cancel()
+func FromBooter(ctx context.Context, url, sum, file string) error {
+	return fromBooter(ctx, &http.Transport{}, url, sum, file) // the booter is never behind the agent's proxy
+}
+
+func fromBooter(ctx context.Context, transport http.RoundTripper, url, sum, file string) (err error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	silence := time.AfterFunc(booterSilence, func() { cancel(fmt.Errorf("the boot server sent nothing for %s", booterSilence)) })
+	defer silence.Stop()
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return err
 	}
 	r.Close = true
-	direct := &http.Client{Transport: &http.Transport{}} // the booter is never behind the agent's proxy
-	resp, err := direct.Do(r)
+	resp, err := (&http.Client{Transport: transport}).Do(r)
 	if err != nil {
 		return fmt.Errorf("downloading it: %w", err)
 	}
@@ -46,7 +60,8 @@ func FromBooter(ctx context.Context, url, sum, file string) (err error) {
 		}
 	}()
 	h := sha256.New()
-	if _, err := io.Copy(io.MultiWriter(f, h), resp.Body); err != nil {
+	progress := progressWriter(func() { silence.Reset(booterSilence) })
+	if _, err := io.Copy(io.MultiWriter(f, h, progress), resp.Body); err != nil {
 		return fmt.Errorf("downloading it: %w", err)
 	}
 	if got := hex.EncodeToString(h.Sum(nil)); got != sum {

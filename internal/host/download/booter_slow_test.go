@@ -1,0 +1,49 @@
+package download
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"net/http"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"muster.internal/internal/testbed"
+)
+
+// A slowBooter answers with 100 zero bytes, and pauses before each.
+type slowBooter struct {
+	ctx   context.Context
+	pause time.Duration
+}
+
+func (s slowBooter) RoundTrip(r *http.Request) (*http.Response, error) {
+	s.ctx = r.Context()
+	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(io.LimitReader(s, 100))}, nil
+}
+
+func (s slowBooter) Read(p []byte) (int, error) {
+	select {
+	case <-s.ctx.Done():
+		return 0, context.Cause(s.ctx)
+	case <-time.After(s.pause):
+		p[0] = 0
+		return 1, nil
+	}
+}
+
+func TestDownloadFromBooterEndsWhenStalledButNotWhenSlow(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		sum, file := fmt.Sprintf("%x", sha256.Sum256(make([]byte, 100))), filepath.Join(t.TempDir(), "root")
+		if err := fromBooter(t.Context(), slowBooter{pause: time.Minute}, "http://booter/root", sum, file); err != nil {
+			t.Errorf("a slow download: %v", err)
+		}
+		began := time.Now()
+		err := fromBooter(t.Context(), slowBooter{pause: time.Hour}, "http://booter/root", sum, file)
+		if took := time.Since(began); err == nil || took != 5*time.Minute {
+			t.Errorf("a stalled download ended after %s with %v", took, err)
+		}
+	})
+}
