@@ -31,7 +31,7 @@ func Load(path string) (setup.Credential, error) {
 	if err != nil {
 		return c, err
 	}
-	incomplete := fmt.Errorf("%s is not a complete credential", path)
+	incomplete := fmt.Errorf("%s %w", path, ErrDamaged)
 	if err := strictjson.UnmarshalKnown(b, &c); err != nil {
 		return setup.Credential{}, incomplete // the parse error could quote the key
 	}

@@ -31,15 +31,18 @@ func NewIdentity() (Identity, error) {
 	return Identity{Key: key}, err
 }
 
+// ErrDamaged means that the file of a credential or an identity is empty, truncated or otherwise unusable.
+var ErrDamaged = errors.New("is damaged")
+
 // LoadIdentity reads a machine's key pair and certificate. It returns fs.ErrNotExist if
-// the file is missing.
+// the file is missing, and ErrDamaged if its content is unusable.
 func LoadIdentity(path string) (Identity, error) {
 	var id Identity
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return id, err
 	}
-	incomplete := fmt.Errorf("%s is not a complete identity", path)
+	incomplete := fmt.Errorf("%s %w", path, ErrDamaged)
 	keyBlock, rest := pem.Decode(text)
 	if keyBlock == nil {
 		return id, incomplete
@@ -57,7 +60,11 @@ func LoadIdentity(path string) (Identity, error) {
 	if certificateBlock == nil {
 		return id, nil // no certificate has been issued yet
 	}
-	return id.With(certificateBlock.Bytes)
+	id, err = id.With(certificateBlock.Bytes)
+	if err != nil {
+		return Identity{}, fmt.Errorf("%w: %w", incomplete, err)
+	}
+	return id, nil
 }
 
 // With returns the identity (key pair and certificate) with a new DER certificate,

@@ -25,7 +25,10 @@ func (n *linuxNode) LoadCredentials() (c nodeclient.Credentials, err error) {
 		return c, agent.ErrReplaced
 	}
 	c.Identity, err = credential.LoadIdentity(identityFile(n.dir))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, credential.ErrDamaged) {
+		// The agent key is enough to have a new key pair certified.
+		n.e.logf("%v; replacing the key pair and the certificate", err)
+	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return c, err
 	}
 	n.nodeID = c.Identity.NodeID()
@@ -34,7 +37,7 @@ func (n *linuxNode) LoadCredentials() (c nodeclient.Credentials, err error) {
 		return c, nil
 	}
 	c.Next = &next
-	return c, err
+	return c, withRecoveryAdvice(err)
 }
 
 func (n *linuxNode) SaveCredential(c setup.Credential) error {

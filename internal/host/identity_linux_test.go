@@ -157,6 +157,33 @@ func TestRekeyStoreFailureKeepsLink(t *testing.T) {
 	}
 }
 
+func TestDamagedIdentityIsReplaced(t *testing.T) {
+	t.Parallel()
+	b := newTestHost(t)
+	id := newRealPlane(t, nil).enrollNode(b)
+	b.certifiedNode(nil)
+	if err := os.Truncate(identityFile(b.state), 0); err != nil {
+		t.Fatal(err)
+	}
+	if n := b.certifiedNode(nil); n.Node() != id {
+		t.Errorf("it is node %q, want %s: %s", n.Node(), id, n.output)
+	}
+}
+
+func TestDamagedCredentialNamesTheWayBack(t *testing.T) {
+	file := credentialFile(t.TempDir())
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	_, err := awaitCredential(t.Context(), nil, file)
+	if err == nil {
+		t.Fatal("an empty credential is accepted")
+	}
+	if !strings.Contains(err.Error(), file) || !strings.Contains(err.Error(), "muster-host enroll --again") {
+		t.Error(err)
+	}
+}
+
 func TestOneEnrollmentAtATime(t *testing.T) {
 	t.Parallel()
 	token, b := newRealPlane(t, nil).IssueToken(""), newTestHost(t)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"flag"
+	"fmt"
 	"io/fs"
 	"math/rand/v2"
 	"os"
@@ -106,7 +107,7 @@ func awaitCredential(ctx context.Context, e *env, file string) (setup.Credential
 	for {
 		c, err := credential.Load(file)
 		if !errors.Is(err, fs.ErrNotExist) {
-			return c, err
+			return c, withRecoveryAdvice(err)
 		}
 		if !waited {
 			e.logf("hosted: waiting for a credential in %s; run `muster-host enroll` or `muster-host register` to get one", filepath.Dir(file))
@@ -117,6 +118,16 @@ func awaitCredential(ctx context.Context, e *env, file string) (setup.Credential
 			return setup.Credential{}, err
 		}
 	}
+}
+
+// withRecoveryAdvice adds the way back to an error that says that a credential is damaged. It returns any
+// other error, or nil, as it is.
+func withRecoveryAdvice(err error) error {
+	if !errors.Is(err, credential.ErrDamaged) {
+		return err
+	}
+	return fmt.Errorf("%w; to reconnect as the same node with its declaration, issue a token with "+
+		"`muster auth token issue --as NODE`, and run `muster-host enroll --again` here", err)
 }
 
 // credentialFile returns the path of the credential in a state directory.
