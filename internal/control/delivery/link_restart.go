@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/clock"
+	"muster.internal/internal/domain/inventory"
 )
 
 // findLink returns a node's stored connection state, updated with the node's polls that this replica has
@@ -111,6 +112,16 @@ func (s *Service) trackPoll(
 		return nil, err
 	}
 	return handle, nil
+}
+
+// recordCopy records the identity anomaly that two running machines use the credential of the calling node.
+// Neither is refused, because nothing shows which of them is the original.
+func (s *Service) recordCopy(ctx context.Context, by api.Caller) error {
+	anomaly := inventory.Verdict{Case: inventory.KeyMoved, Reason: "two running machines use this node's credential, " +
+		"and either may answer for the node; stop the agent on the copy, and delete the copy's /var/lib/muster-host before you enroll it"}
+	return s.Write(ctx, "recording a copy of a node", s.Now(), api.SystemCaller, func(t *store.Tx) error {
+		return t.RecordIdentityAnomaly(by.ServerUUID, anomaly, inventory.Facts{})
+	})
 }
 
 // outdateHealth marks the stored health of a node's placements as unknown if that health was reported

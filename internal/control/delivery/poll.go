@@ -153,6 +153,12 @@ func (s *Service) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) 
 	if err != nil {
 		return nil, err
 	}
+	if handle.RevealsCopy {
+		if err := s.recordCopy(ctx, by); err != nil {
+			handle.End()
+			return nil, err
+		}
+	}
 	if refusal != nil { // returned only after trackPoll, so that the node still counts as connected
 		handle.End()
 		return nil, refusal
@@ -352,6 +358,9 @@ func (q *Poll) MarkBroken(ctx context.Context) error {
 // completeReboot completes the reboot command if the machine has rebooted, and reports
 // whether it has.
 func (q *Poll) completeReboot(ctx context.Context) (rebooted bool, err error) {
+	if q.service.Presence.HasOverlapped(q.by.NodeID, q.request.BootID) {
+		return false, nil // the boot ID differs because this is a copy of the machine, and not because of a reboot
+	}
 	if rebooted, err = q.service.HasRebooted(ctx, q.by.NodeID, q.request.BootID); err != nil {
 		return false, err
 	}

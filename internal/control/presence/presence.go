@@ -4,6 +4,7 @@ package presence
 
 import (
 	"cmp"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -70,6 +71,10 @@ type nodePresence struct {
 	shared    api.SharedStatus
 	savedZone int64 // the node's version of the DNS zone, as last saved to the database
 
+	// earlierBoots has the boot IDs of earlier polls. A machine never returns to a boot ID, so one that returns
+	// shows a second machine. That ID and those that were seen since then move to overlappingBoots.
+	earlierBoots, overlappingBoots []string
+
 	latest   int       // number of the latest poll
 	polledAt time.Time // when the latest poll began
 	broken   bool      // the latest poll's connection was closed before the response
@@ -113,6 +118,8 @@ type Poll struct {
 	number int
 	// AnswersProbe is set if the poll answers a request for a probe, and must be saved at once.
 	AnswersProbe bool
+	// RevealsCopy is set if the poll is the first to show that its machine and another use one credential.
+	RevealsCopy bool
 }
 
 // BeginPoll records the start of a poll. It rejects a node that polls faster than one
@@ -152,6 +159,7 @@ func (p *Tracker) BeginPoll(now func() time.Time, node string, reported api.Link
 		p.Changes.Add(1)
 	}
 
+	revealsCopy := n.recordBoot(reported.BootID)
 	n.skew = skew
 	n.request = stored
 	n.last = now()
@@ -159,7 +167,39 @@ func (p *Tracker) BeginPoll(now func() time.Time, node string, reported api.Link
 	n.latest++
 	n.broken = false
 	n.recordEvidence(reported) // note whether the poll answers a health probe
-	return &Poll{p: p, n: n, now: now, number: n.latest, AnswersProbe: reported.Probed}, nil
+	return &Poll{p: p, n: n, now: now, number: n.latest, AnswersProbe: reported.Probed, RevealsCopy: revealsCopy}, nil
+}
+
+// maxBoots limits each of a node's lists of boot IDs.
+const maxBoots = 8
+
+// recordBoot notes the boot ID of a poll that is about to become the latest. It reports whether that boot is
+// newly found to run at the same time as another.
+func (n *nodePresence) recordBoot(boot string) (overlaps bool) {
+	previous := n.request.BootID
+	if boot == previous || previous == "" {
+		return false
+	}
+	if !slices.Contains(n.overlappingBoots, previous) {
+		n.earlierBoots = keepLast(append(n.earlierBoots, previous))
+	}
+	since := slices.Index(n.earlierBoots, boot)
+	if since < 0 {
+		return false
+	}
+	n.overlappingBoots = keepLast(append(n.overlappingBoots, n.earlierBoots[since:]...))
+	n.earlierBoots = nil
+	return true
+}
+
+func keepLast(boots []string) []string { return boots[max(0, len(boots)-maxBoots):] }
+
+// HasOverlapped reports whether a node's boot is known to have run at the same time as another.
+func (p *Tracker) HasOverlapped(node, bootID string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	n := p.nodes[node]
+	return n != nil && slices.Contains(n.overlappingBoots, bootID)
 }
 
 // CheckPollRate returns the problem with which BeginPoll would refuse a node's poll, and records nothing.

@@ -1,6 +1,7 @@
 package workloads_test
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -64,4 +65,36 @@ func TestRefusedPollRecordsNoRestart(t *testing.T) {
 	if h := Must[api.NodeHealth](t)(f.A.Delivery.LoadHealth(t.Context(), f.Node.NodeID)); h.Placements[0].Unknown != "" {
 		t.Errorf("the refused poll has changed the health: %+v", h)
 	}
+}
+
+func TestCopyOfANodeIsReportedAndCompletesNoReboot(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		h := p.NewAgent(1)
+		poll := func(boot string, busy bool) api.LinkResponse {
+			request := api.LinkPoll{Version: "1", Capability: api.Capability, BootID: boot, Busy: busy, Missed: true}
+			return Must[api.LinkResponse](p)(h.Client.LinkNext(p.Context(), request))
+		}
+		anomaly := func() string {
+			return Must[[]api.Machine](p)(api.All(p.Context(), p.Full.Machines, api.MachineFilter{}))[0].Case
+		}
+		poll("original", true)
+		poll("copy", true)
+		if got := anomaly(); got != "" {
+			p.Errorf("what may be a reboot is reported as %s", got)
+		}
+		poll("original", true)
+		if got := anomaly(); got != "key_moved" {
+			p.Errorf("the anomaly is %q", got)
+		}
+
+		p.Declare(h.Node, "a") // so that each poll is answered at once
+		p.OK(ErrorOf(p.Control.Delivery.EnqueueCommand(p.Context(), p.Clock(), Root, h.Node, api.CommandReboot)))
+		poll("original", false)
+		if a := poll("copy", false); !slices.Contains(a.Commands, api.CommandReboot) {
+			p.Errorf("the copy's poll has completed the reboot")
+		}
+		if a := poll("rebooted", false); len(a.Commands) != 0 {
+			p.Errorf("after a real reboot, %v is pending", a.Commands)
+		}
+	})
 }
