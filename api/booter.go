@@ -266,6 +266,8 @@ type Sighting struct {
 	CircuitID string    `json:"circuit_id,omitempty"`
 	Class     string    `json:"class,omitempty"`
 	At        time.Time `json:"at"`
+	// Declined is the NIC's reserved address, if the NIC has found that another device uses it.
+	Declined string `json:"declined,omitempty"`
 }
 
 // A BooterStatus is a booter's periodic status report.

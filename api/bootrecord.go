@@ -153,6 +153,9 @@ type BootConflict struct {
 	UUID    string    `json:"uuid,omitempty"`    // the UUID in the request, if it is not the machine's
 	Network string    `json:"network,omitempty"` // the network from which the request came
 	Expires time.Time `json:"expires"`
+	// Declined is set if the conflict is about addresses instead: those that the NIC, whether admitted or
+	// not, has found in use by other devices. They are the last to be assigned while the conflict lasts.
+	Declined []string `json:"declined,omitempty"`
 }
 
 // IsCurrent reports whether there is a conflict that has not expired. c may be nil.

@@ -81,6 +81,9 @@ func (r *responder) respond(msg []byte, src netip.AddrPort, index int) ([]byte, 
 		b.sightings.recordPacket(&x.Packet, &x.Request, d, x.Record != nil, index, now)
 		b.watch.Requested(d, now)
 	}
+	if d.Reason == boot.Declined && x.Record != nil {
+		b.sightings.recordDecline(d.MAC, x.Record, x.Request.Claimed, now)
+	}
 	b.observeClient(x, now)
 	if out == nil {
 		b.denials.record(boot.DHCP, d, now)

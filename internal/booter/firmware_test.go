@@ -199,6 +199,26 @@ func TestInform(t *testing.T) {
 	})
 }
 
+func TestDeclineIsReportedOnce(t *testing.T) {
+	s := newSightings("b", newFakePlane(), newDirectory(), slog.New(slog.DiscardHandler), &counters{})
+	m, _ := dhcp.ParseMAC(mac(1))
+	record, now := enrolledRecord(1, nil), time.Unix(1795000000, 0)
+	s.recordDecline(m, &record, netip.MustParseAddr("192.0.2.1"), now)
+	if _, batch := s.takeBatch(); len(batch) != 0 {
+		t.Errorf("the decline of an address that is not the machine's is reported: %+v", batch)
+	}
+	s.recordDecline(m, &record, netip.MustParseAddr(record.Address), now)
+	macs, batch := s.takeBatch()
+	if len(batch) != 1 || batch[0].Declined != record.Address {
+		t.Fatalf("reported %+v", batch)
+	}
+	s.finishBatch(macs, true)
+	s.recordIdentity(m, &record, "", "TAG", now)
+	if _, batch := s.takeBatch(); batch[0].Declined != "" {
+		t.Errorf("the next report repeats the decline: %+v", batch)
+	}
+}
+
 // TestProxy checks that in proxy mode the booter supplies a boot file but no address,
 // and tracks the address that the site's DHCP server assigned.
 func TestProxy(t *testing.T) {

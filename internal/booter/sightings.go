@@ -3,6 +3,7 @@ package booter
 import (
 	"context"
 	"log/slog"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -123,6 +124,24 @@ func (s *sightings) recordIdentity(m dhcp.MAC, rec *api.BootRecord, uuid, servic
 		e.UUID = uuid
 	}
 	if isDue && !e.queued {
+		s.markDue(m, e)
+	}
+}
+
+// recordDecline queues a report that a machine has found an address in use by another device, if that is the
+// address in the machine's boot record rec.
+func (s *sightings) recordDecline(m dhcp.MAC, rec *api.BootRecord, declined netip.Addr, now time.Time) {
+	if declined.String() != rec.Address {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	e := s.entryFor(m, true, now)
+	if e.At.IsZero() {
+		e.Arch = rec.Arch // this process has not seen the machine's DHCP request
+	}
+	e.At, e.Declined = now, rec.Address
+	if !e.queued {
 		s.markDue(m, e)
 	}
 }
@@ -259,6 +278,8 @@ func (s *sightings) finishBatch(macs []dhcp.MAC, delivered bool) {
 		}
 		if !delivered || e.queued {
 			s.markDue(m, e)
+		} else {
+			e.Declined = ""
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package netboot
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"net/netip"
@@ -10,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // selectNetwork returns the network from which a boot request came, or nil if that is unknown or the
@@ -84,7 +86,8 @@ func hasRelay(n api.AdminNetwork, relay string) bool {
 }
 
 // lowestFreeAddress returns the lowest unreserved address in the network's range, or the zero Addr if
-// there is none. An address cannot be assigned twice, because write transactions run one at a time and
+// there is none. An address that a NIC has declined comes last, but is not ruled out, because anyone can forge
+// a decline. An address cannot be assigned twice, because write transactions run one at a time and
 // the database has a unique index on addresses.
 func (a *admission) lowestFreeAddress(n *api.AdminNetwork) (netip.Addr, error) {
 	if a.reserved == nil {
@@ -103,6 +106,11 @@ func (a *admission) lowestFreeAddress(n *api.AdminNetwork) (netip.Addr, error) {
 		if err := addStaticAddresses(a.Tx, a.reserved); err != nil {
 			return netip.Addr{}, err
 		}
+		declined, err := a.Tx.DeclinedAddresses()
+		if err != nil {
+			return netip.Addr{}, err
+		}
+		a.declined = declined
 	}
 	if a.booterAddrs == nil {
 		hosts, err := booterAddresses(a.Tx)
@@ -112,12 +120,55 @@ func (a *admission) lowestFreeAddress(n *api.AdminNetwork) (netip.Addr, error) {
 		a.booterAddrs = append([]string{}, hosts...) // not nil, so that an empty list is loaded only once too
 	}
 	p := newAddressPool(n, a.booterAddrs)
+	var lastResort netip.Addr
 	for at := p.from; !p.to.Less(at); at = at.Next() {
-		if !a.reserved[at] && !p.excluded[at] {
+		if a.reserved[at] || p.excluded[at] {
+			continue
+		}
+		if !a.declined[at] {
 			return at, nil
 		}
+		lastResort = cmp.Or(lastResort, at)
 	}
-	return netip.Addr{}, nil
+	return lastResort, nil
+}
+
+// maxDeclined limits how many declined addresses one NIC's boot record remembers.
+const maxDeclined = 32
+
+// recordDecline notes that the NIC of r has found its address in use by another device, and gives the NIC
+// another one (RFC 2131 §4.3.3). Anyone can forge a decline, so the address stays if a machine has announced
+// itself with it or an operator has changed the record.
+func (a *admission) recordDecline(r *store.BootRecord) error {
+	var earlier []string
+	if r.Conflict.IsCurrent(a.Tx.Now) {
+		earlier = slices.DeleteFunc(r.Conflict.Declined, func(at string) bool { return at == r.Address })
+	}
+	conflict := api.BootConflict{Declined: append(earlier[max(0, len(earlier)+1-maxDeclined):], r.Address)}
+	conflict.Reason = fmt.Sprintf("NIC %s found that another device uses %s", r.MAC, strings.Join(conflict.Declined, ", "))
+	if err := a.Tx.RecordBootConflict(r.ServerUUID, r, conflict); err != nil {
+		return err
+	}
+	machines, err := db.Select[string](a.Tx, store.EvidenceHoldersQuery, "mac", r.MAC)
+	if err != nil {
+		return err
+	}
+	mustKeep := len(machines) > 0 || r.ServerUUID != "" || r.Touched
+	i := slices.IndexFunc(a.Policy.Networks, func(n api.AdminNetwork) bool { return n.Name == r.Network })
+	if mustKeep || i < 0 {
+		return nil
+	}
+	a.reserved = nil // load the addresses again, with the one that was just declined
+	free, err := a.lowestFreeAddress(&a.Policy.Networks[i])
+	if err != nil {
+		return err
+	}
+	if !free.IsValid() || a.declined[free] {
+		return nil
+	}
+	r.ReserveAddress(&a.Policy.Networks[i], free)
+	a.reserved[free] = true
+	return a.saveRecord(r, lifecycle.Sight)
 }
 
 // addressForDiscovered returns the lowest free address for an automatically discovered NIC, or the zero

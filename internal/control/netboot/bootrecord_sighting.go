@@ -98,6 +98,7 @@ type admission struct {
 	Policy      api.BootPolicy
 	Booter      string
 	reserved    map[netip.Addr]bool // all reserved addresses, loaded on first use
+	declined    map[netip.Addr]bool // the addresses that NICs have found in use, loaded with reserved
 	Shared      *inventory.Shared   // the UUIDs, serial numbers and MAC addresses that many machines share
 	unannounced *unannouncedCounts  // counts of the NICs of unidentified machines, loaded on first use
 	booterAddrs []string            // the booters' own addresses, loaded on first use
@@ -110,6 +111,9 @@ func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 	r, err := store.FindBootRecord(a.Tx, v.MAC)
 	if err != nil {
 		return nil, err
+	}
+	if v.Declined != "" && v.Declined == r.Address {
+		return r, a.recordDecline(r)
 	}
 	owner, err := FindAdmittedOwner(a.Tx, a.Shared, r, v.UUID)
 	if err != nil {

@@ -174,6 +174,23 @@ func (t *Tx) PutBootRecord(r *BootRecord, seq int64) error {
 	return err
 }
 
+// DeclinedAddresses returns the addresses that NICs have recently found in use by other devices.
+func (t *Tx) DeclinedAddresses() (map[netip.Addr]bool, error) {
+	declined := map[netip.Addr]bool{}
+	err := t.Each(bootConflictsQuery, nil, func(scan db.Scan) error {
+		var c api.BootConflict
+		if err := scan(new(string), db.JSON(&c)); err != nil {
+			return err
+		}
+		for _, address := range c.Declined {
+			at, _ := netip.ParseAddr(address) // it was a record's address
+			declined[at] = declined[at] || c.IsCurrent(t.Now)
+		}
+		return nil
+	})
+	return declined, err
+}
+
 // WithdrawBootConflicts removes the conflicts that a booter reported from the boot records.
 func (t *Tx) WithdrawBootConflicts(booter string) error {
 	conflicts, err := db.Map[string, string](t, bootConflictsQuery)

@@ -151,7 +151,8 @@ var reasons = [reasonCount]struct {
 		return "requested a file that is not part of its image"
 	}},
 	Declined: {"declined", RuleServer, func(d *Decision) string {
-		return "declined its address because another device on the segment uses it; find that device (arping) and remove it; the reservation is kept"
+		return "declined its address because another device on the segment uses it; " +
+			"only a new NIC gets another address, so find that device (arping) and remove it"
 	}},
 	Released: {"released", RuleServer, func(d *Decision) string {
 		return "released its address; no action is needed, and the reservation is kept"

@@ -401,7 +401,7 @@ func (c *diagnosis) checkLoop() bool {
 		return false
 	}
 	transferFailed := func(s *api.ExplainedStep) bool { return s.Outcome == "lost" || s.Outcome == "client_error" }
-	if isInvalid(c.last) || transferFailed(c.last) {
+	if isInvalid(c.last) || transferFailed(c.last) || c.last.Reason == boot.Declined.String() {
 		return false // the failure of the last request is a more useful diagnosis than a loop
 	}
 

@@ -263,6 +263,10 @@ func (c *diagnosis) noteClaim() {
 	if !claim.IsCurrent(c.Now) {
 		return
 	}
+	if len(claim.Declined) > 0 {
+		c.result.Summary += " There is an address conflict: " + claim.Reason + "."
+		return
+	}
 	c.result.Summary += " There is a conflict: " + claim.Reason + ". " +
 		"It has changed nothing, and expires at " + formatTime(claim.Expires) + "."
 	isElsewhere := claim.Network != "" && c.Record.Network != "" && claim.Network != c.Record.Network

@@ -58,7 +58,7 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 		}
 		if b.Conflict.IsCurrent(f.AsOf) {
 			l.add(api.AttentionConflict, newSubject("machine "+v.Name, api.RefBootRecord, b.MAC),
-				"identity conflict: "+b.Conflict.Reason+"; nothing was changed", "boot explain "+b.MAC)
+				describeBootConflict(b.Conflict), "boot explain "+b.MAC)
 		}
 	}
 	if inFleet(v) {

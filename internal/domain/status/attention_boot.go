@@ -25,3 +25,11 @@ func (f *Fleet) checkBootLimits(l *itemList) {
 		l.add(api.AttentionBootLimit, about, fmt.Sprintf("%d of %d %s; %s", q.Used, q.Cap, q.Name, q.Note), "boot limits")
 	}
 }
+
+// describeBootConflict words the conflict on a boot record.
+func describeBootConflict(c *api.BootConflict) string {
+	if len(c.Declined) > 0 {
+		return "address conflict: " + c.Reason
+	}
+	return "identity conflict: " + c.Reason + "; nothing was changed"
+}

@@ -173,3 +173,30 @@ func TestTenThousandNICs(t *testing.T) {
 		CheckStore(t, s)
 	})
 }
+
+func TestDeclinedAddressIsReplacedAndAvoided(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		SetUpSite(t, s)
+		Must[api.BootPolicy](t)(s.At(StartTime, Ada).SetBootPolicy(t.Context(), threeNetworkPolicy()))
+		see := func(nic int, declined, want string) api.BootRecord {
+			t.Helper()
+			seen := api.Sighting{MAC: fmt.Sprintf("52:54:00:aa:00:%02x", nic), Giaddr: "10.9.0.1", Declined: declined}
+			r := Must[[]api.BootRecord](t)(s.At(StartTime, BooterCaller).ReportSightings(t.Context(), "b1", []api.Sighting{seen}))[0]
+			if r.Address != want {
+				t.Fatalf("NIC %d has %s after declining %q, want %s", nic, r.Address, declined, want)
+			}
+			return r
+		}
+		see(1, "", "10.9.0.8")
+		see(1, "10.9.0.8", "10.9.0.9")
+		see(1, "10.9.0.8", "10.9.0.9") // a second booter reports the same decline
+		see(1, "10.9.0.9", "10.9.0.10")
+		second := see(2, "", "10.9.0.11")
+
+		chosen := api.BootChange{Networking: &api.Networking{Address: "10.9.0.25/27"}}
+		Must[api.BootRecord](t)(s.At(StartTime, Ada).SetBootRecord(t.Context(), second.MAC, chosen))
+		if r := see(2, "10.9.0.25", "10.9.0.25"); !r.Conflict.IsCurrent(StartTime) {
+			t.Error("the conflict on an address that an operator chose is not shown")
+		}
+	})
+}
