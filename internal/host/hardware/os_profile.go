@@ -23,8 +23,9 @@ func (m *System) Profile() inventory.Profile {
 	return p
 }
 
-func profileFrom(sys, proc, root fs.FS) inventory.Profile {
-	p := inventory.Profile{Arch: runtime.GOARCH, Firmware: factsFrom(sys, proc, root).Firmware}
+// ReadOSRelease returns a profile with only the distribution, its version and its codename, from
+// etc/os-release below root. What that file does not state is left empty.
+func ReadOSRelease(root fs.FS) (p inventory.Profile) {
 	b, _ := fs.ReadFile(root, "etc/os-release")
 	for line := range strings.Lines(string(b)) {
 		k, v, _ := strings.Cut(strings.TrimSpace(line), "=")
@@ -38,6 +39,12 @@ func profileFrom(sys, proc, root fs.FS) inventory.Profile {
 			p.OSCodename = v
 		}
 	}
+	return p
+}
+
+func profileFrom(sys, proc, root fs.FS) inventory.Profile {
+	p := ReadOSRelease(root)
+	p.Arch, p.Firmware = runtime.GOARCH, factsFrom(sys, proc, root).Firmware
 
 	exists := func(patterns ...string) bool {
 		for _, pattern := range patterns {

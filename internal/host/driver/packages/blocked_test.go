@@ -179,3 +179,22 @@ func TestAutomaticUpdates(t *testing.T) {
 	expect(api.DnfAutomatic, map[string]string{"etc/dnf/automatic.conf": "apply_updates = yes\n"})
 	expect(api.DnfAutomatic, map[string]string{timers + "dnf-automatic-install.timer": "", "etc/dnf/automatic.conf": ""})
 }
+
+func TestAptPatchStaysOnItsRelease(t *testing.T) {
+	t.Parallel()
+	h := newAptPatchHost(t, deb("app", "1"), deb("chosen", "8"))
+	root := h.packages.root
+	packagetest.WriteBelow(t, root, map[string]string{"etc/os-release": "ID=demo\nVERSION_ID=1\nVERSION_CODENAME=one\n"})
+	addArchive(t, root, "stable", `Origin: Demo\nCodename: two`, deb("app", "9"), deb("chosen", "9"))
+	h.offer(deb("unrelated", "1"))
+	h.fail(api.PatchPrepare, "it runs one, but apt would update app from two", root+"/stable")
+
+	addArchive(t, root, "fixes", `Origin: Demo\nCodename: one-security`, deb("app", "2"), deb("chosen", "2"))
+	h.offer(deb("unrelated", "1"))
+	h.fail(api.PatchPrepare, "it runs one, but apt would update app from two", root+"/stable")
+
+	// An administrator may take single packages from the other release.
+	packagetest.WriteBelow(t, root, map[string]string{"etc/apt/preferences.d/pins": "Package: *\nPin: release n=two\nPin-Priority: 100\n"})
+	h.instruction.All = true
+	h.complete("app=2 chosen=9")
+}

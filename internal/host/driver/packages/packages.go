@@ -53,6 +53,8 @@ type Driver struct {
 	triedSources       string // the sourcesDigest at that attempt
 	refreshErr         error  // why that attempt failed, or nil
 	refreshLackedSpace bool   // the last refresh ran into a full disk
+
+	releaseErr error // why the updates that Collect last found would change the machine's release, or nil
 }
 
 // A packageRule is what the declaration requires of one package.

@@ -206,6 +206,9 @@ func (r *patchRun) makePlan() (err error) {
 		// Collect has appended "updates: CAUSE" to s.Unchecked, which completes this message.
 		return fmt.Errorf("it cannot check its %s", s.Unchecked[len(s.Unchecked)-1])
 	}
+	if r.releaseErr != nil {
+		return r.releaseErr
+	}
 
 	r.plan = patchPlan{Rollout: r.Rollout, PreparedAt: time.Now(), Survivors: r.survivingCauses()}
 	if r.plan.Sources, err = r.identifySources(s); err != nil {

@@ -3,12 +3,14 @@ package packages
 import (
 	"cmp"
 	"fmt"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/host/hardware"
 )
 
 // This file finds the updates of a machine with apt, by comparing the installed versions with those that
@@ -27,7 +29,8 @@ var aptPolicyCommand = slices.Concat([]string{"apt-cache", "-o", "APT::Cmd::Patt
 
 // An aptSource is one package list.
 type aptSource struct {
-	origin, release string // such as Debian and trixie, also for trixie-security; origin may be empty
+	name            string // the repository's address and suite
+	origin, release string // such as Debian and trixie, also for trixie-security; both may be empty
 	security        bool
 	// The flag regular means that apt takes updates from this source unless a pin prefers another. It is
 	// false for backports and for other releases of the distribution, from which apt installs only on request.
@@ -86,6 +89,7 @@ func (p *Driver) collectApt(m *manager, s *api.Software) error {
 		return err
 	}
 	excludeOtherReleases(sources, records, policies)
+	p.releaseErr = checkRelease(hardware.ReadOSRelease(os.DirFS(p.root)), sources, records, policies)
 	s.Updates, err = p.simulateAptUpgrade(m, policies)
 	if err != nil {
 		return err
@@ -118,15 +122,15 @@ func sourceKey(description ...string) string {
 // readAptSources returns the package lists by their sourceKey.
 func (p *Driver) readAptSources(m *manager) (map[string]*aptSource, error) {
 	sources := map[string]*aptSource{}
-	const format = "$(DESCRIPTION)|$(ORIGIN)|$(CODENAME)|$(LABEL) $(SUITE) $(CODENAME) $(RELEASE)"
+	const format = "$(DESCRIPTION)|$(ORIGIN)|$(CODENAME)|$(LABEL) $(SUITE) $(CODENAME) $(RELEASE)|$(SITE) $(RELEASE)"
 	err := p.query(m, []string{"apt-get", "indextargets", "--format", format, "Created-By: Packages"}, "|", func(f []string) {
-		if len(f) != 4 {
+		if len(f) != 5 {
 			return
 		}
-		release, _, _ := strings.Cut(f[2], "-")
 		origin := strings.TrimPrefix(f[1], "$(ORIGIN)") // apt leaves the name of a field that is not set
+		release, _, _ := strings.Cut(strings.TrimPrefix(f[2], "$(CODENAME)"), "-")
 		isSecurity := strings.Contains(strings.ToLower(f[3]), "security")
-		sources[sourceKey(f[0])] = &aptSource{origin: origin, release: release, security: isSecurity}
+		sources[sourceKey(f[0])] = &aptSource{name: f[4], origin: origin, release: release, security: isSecurity}
 	})
 	if err != nil {
 		return nil, err
