@@ -80,6 +80,9 @@ func (p *Driver) Patch(i api.PatchInstruction, d *resource.Declaration, image st
 		result.NeedsTurn, err = r.prepare()
 	case api.PatchInstall:
 		err = r.install()
+		if err == nil {
+			err = r.checkInitramfs(runningKernel())
+		}
 		result.Reboot = r.dueReboot()
 	case api.PatchVerify:
 		err = r.verifyReboot()

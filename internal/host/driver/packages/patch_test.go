@@ -352,6 +352,14 @@ func TestPatchInside(t *testing.T) {
 		h.instruction.Repair = true
 		h.complete("app=2")
 	})
+	t.Run("apt with a full /boot", func(t *testing.T) {
+		h := newAptPatchHost(t, deb("linux-image-amd64", "1"))
+		boot, newer := h.packages.root+"/boot", "9"+runningKernel()
+		hosttest.Sh(t, "mkdir "+boot+" && mount -t tmpfs -o size=2m tmpfs "+boot)
+		t.Cleanup(func() { hosttest.Sh(t, "umount "+boot) })
+		h.offer(deb("linux-image-amd64", "2", "#!/bin/sh", "cd "+boot+"; touch vmlinuz-"+newer+"; cat /dev/zero >initrd.img-"+newer+"; true"))
+		h.fail(api.PatchInstall, "its file system is full")
+	})
 	t.Run("dnf", testDnfPatch)
 }
 
