@@ -16,7 +16,7 @@ import (
 // unavailable, or if n is already drained, because a member may have failed by itself.
 func (p *plan) quorumBlocker(n *node, isDown func(*node) bool) string {
 	q := n.input.Quorum
-	if q == nil || n.isForced() || n.input.Disconnected {
+	if q == nil || n.input.Disconnected {
 		return ""
 	}
 	if len(q.Members(func(id string) bool { return id == n.planned.ID })) == 0 {

@@ -128,3 +128,23 @@ func TestNodesWaitForTheirQuorum(t *testing.T) {
 	f.node("n1").QuorumWait = ""
 	f.expectStates("decommissioned in_service in_service in_service", "")
 }
+
+func TestForcedDrainDoesNotExemptAReboot(t *testing.T) {
+	t.Run("from the quorum", func(t *testing.T) {
+		u := newUpgrade(t, 3, eachNode)
+		u.formQuorum()
+		u.setConnected("n3", false)
+		u.node("n1").Policy, u.node("n1").Forced = api.PolicyQuiesce, true
+		u.expect(api.RolloutProgressing, "pending pending pending")
+		u.setConnected("n3", true)
+		u.expect(api.RolloutProgressing, "rebooting pending pending")
+	})
+	t.Run("from a module's minimum", func(t *testing.T) {
+		u := newUpgrade(t, 3, `"place":{"each_node":true,"minimum":2}`)
+		u.node("n3").Disconnected = true
+		u.node("n1").Policy, u.node("n1").Forced = api.PolicyQuiesce, true
+		u.expect(api.RolloutProgressing, "pending pending pending")
+		u.node("n3").Disconnected = false
+		u.expect(api.RolloutProgressing, "rebooting pending pending")
+	})
+}

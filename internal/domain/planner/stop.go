@@ -154,9 +154,13 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 	cause, n := s.cause, s.n
 	checksData := cause.effect == remove && !cause.skipData
 	isRolloutForced := cause.inRollout && p.moduleState(n.planned.Placements[s.indexes[0]].Module).isForced()
-	checksBudget := !cause.skipBudget && !n.isForced() && !isRolloutForced
+	isNodeForced := n.isForced()
+	if cause.effect == reserve {
+		// Forcing a node's drain exempts only that drain. A reboot also stops what the drain left running.
+		isNodeForced = n.forcedReboot
+	}
+	checksBudget := !cause.skipBudget && !isNodeForced && !isRolloutForced
 
-	// Forcing a node's drain exempts that drain from the budget. It does not allow a reboot at any hour.
 	if cause.effect == reserve && !cause.skipWindow && p.input.Window.Closed {
 		p.retryAt(p.input.Window.OpensAt)
 		return stopWait{rollout: s.rollout, reason: "the maintenance window is " + p.input.Window.String() +
