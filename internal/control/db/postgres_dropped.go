@@ -8,6 +8,7 @@ import (
 	"net"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -32,6 +33,8 @@ type trackedConn struct {
 	backend  atomic.Int64 // ID of the server process; 0 while connecting, which connect_timeout already limits
 	waiting  atomic.Int32 // writes in progress, and reads whose result a caller awaits
 	finished atomic.Int64 // reads and writes that have returned
+
+	serverStarted time.Time // identifies the server; zero while connecting, and guarded by monitor.mu
 
 	// Only the monitor's goroutine uses the following fields.
 	lastFinished int64 // the value of the field finished at the previous poll
@@ -83,7 +86,7 @@ func trackedConnOf(conn io.Writer) *trackedConn {
 }
 
 func (c *trackedConn) Close() error {
-	c.untrack()
+	defer c.untrack() // only afterwards, so that leaveOtherServers sees every connection that still works
 	return c.Conn.Close()
 }
 

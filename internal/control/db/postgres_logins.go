@@ -79,7 +79,7 @@ func Prepare(ctx context.Context, adminURL, database, machine, password, verifie
 	}
 	// Try the primary first: pgx gives up at a standby that does not have the database or the login
 	// yet.
-	preferHost(ctx, config, primary)
+	orderHosts(ctx, config, primary, false)
 	config.Database = database
 	var login string
 	if err := withConnection(ctx, config, func(c *pgx.Conn) error {

@@ -62,11 +62,12 @@ AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity
 // A monitor watches the PostgreSQL server through a connection of its own, and can close every
 // other connection of this process.
 type monitor struct {
-	log       *slog.Logger
-	config    *pgx.ConnConfig
-	onReset   func() // called after all connections were closed
-	stop      func()
-	abandoned atomic.Bool // the server fell silent, and no connection has succeeded since
+	log         *slog.Logger
+	config      *pgx.ConnConfig
+	primaryOnly bool   // see newMonitor
+	onReset     func() // called after all connections were closed
+	stop        func()
+	abandoned   atomic.Bool // the server fell silent, and no connection has succeeded since
 
 	mu         sync.Mutex
 	conns      context.Context // canceling it closes every connection
@@ -74,6 +75,7 @@ type monitor struct {
 	target     *pgx.ConnConfig // has the servers to connect to; see DB.SetHosts
 	tracked    map[*trackedConn]bool
 	primary    string    // address of the server that was last accepted
+	readOnly   bool      // that server refuses writes, although it is no standby
 	cluster    string    // the primary's cluster_name
 	timeline   uint64    // the primary's timeline; every failover increases it
 	timelineAt time.Time // when the primary was last seen
@@ -83,7 +85,7 @@ type monitor struct {
 // only to the current primary, because any other server may have stale data in which revoked
 // credentials are still valid.
 func newMonitor(config *pgx.ConnConfig, primaryOnly bool, log *slog.Logger) *monitor {
-	m := &monitor{log: log, config: config, target: config, tracked: map[*trackedConn]bool{}}
+	m := &monitor{log: log, config: config, primaryOnly: primaryOnly, target: config, tracked: map[*trackedConn]bool{}}
 	m.conns, m.closeConns = context.WithCancel(context.Background())
 	if primaryOnly {
 		requested := config.ValidateConnect
@@ -99,15 +101,15 @@ func newMonitor(config *pgx.ConnConfig, primaryOnly bool, log *slog.Logger) *mon
 	return m
 }
 
-// beforeConnect adjusts the configuration of a new connection. It selects the current hosts, with the
-// last known primary first, and has the connection tracked so that the monitor can close it.
+// beforeConnect adjusts the configuration of a new connection. It selects and orders the current
+// hosts, and has the connection tracked so that the monitor can close it.
 func (m *monitor) beforeConnect(ctx context.Context, config *pgx.ConnConfig) error {
 	m.mu.Lock()
-	conns, primary := m.conns, m.primary
+	conns, primary, readOnly := m.conns, m.primary, m.readOnly
 	target := m.target.Copy()
 	m.mu.Unlock()
 	config.Host, config.Port, config.TLSConfig, config.Fallbacks = target.Host, target.Port, target.TLSConfig, target.Fallbacks
-	preferHost(ctx, config, primary)
+	orderHosts(ctx, config, primary, readOnly)
 	trackReads(&config.Config)
 	// pgx dials again to send a cancel request for a broken connection. Once abandonServer has given
 	// up on a silent server and canceled the context conns, that dial must fail at once. Otherwise the
@@ -132,7 +134,7 @@ func (m *monitor) beforeConnect(ctx context.Context, config *pgx.ConnConfig) err
 // checkPrimary rejects a standby, and a former primary that was paused during a failover and
 // has not noticed it yet.
 func (m *monitor) checkPrimary(ctx context.Context, c *pgconn.PgConn) error {
-	results, err := c.Exec(ctx, `SELECT pg_is_in_recovery(); SHOW cluster_name;
+	results, err := c.Exec(ctx, `SELECT pg_is_in_recovery(); SHOW cluster_name; SHOW transaction_read_only;
 SELECT CASE WHEN NOT pg_is_in_recovery() THEN substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8) END`).ReadAll()
 	// value returns the result of statement i, or "" if that statement failed.
 	value := func(i int) string {
@@ -153,20 +155,23 @@ SELECT CASE WHEN NOT pg_is_in_recovery() THEN substr(pg_walfile_name(pg_current_
 		return err
 	}
 	// The first eight hex digits of a WAL file's name are the timeline. If they are hidden, it is 0.
-	timeline, _ := strconv.ParseUint(value(2), 16, 32)
+	timeline, _ := strconv.ParseUint(value(3), 16, 32)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if timeline < m.timeline && time.Since(m.timelineAt) < timelineMemory {
 		return fmt.Errorf("the server is a former primary: it is on timeline %d, and %s was on timeline %d", timeline, m.primary, m.timeline)
 	}
-	m.primary, m.cluster = c.Conn().RemoteAddr().String(), value(1)
+	m.primary, m.cluster, m.readOnly = c.Conn().RemoteAddr().String(), value(1), value(2) == "on"
 	m.timeline, m.timelineAt = timeline, time.Now()
 	return nil
 }
 
-// preferHost moves the host with the given address to the front of config's hosts. Otherwise
+// orderHosts moves the host with the primary's address to the front of config's hosts. Otherwise
 // every new connection would first wait for a dead host that is listed before the primary.
-func preferHost(ctx context.Context, config *pgx.ConnConfig, address string) {
+//
+// A primary that has been made read-only goes to the end instead, because a switchover may have
+// promoted another host. It stays in the list, so that reading works while no host takes writes.
+func orderHosts(ctx context.Context, config *pgx.ConnConfig, address string, readOnly bool) {
 	ip, port, _ := net.SplitHostPort(address)
 	hasSeveralHosts := slices.ContainsFunc(config.Fallbacks, func(f *pgconn.FallbackConfig) bool {
 		return f.Host != config.Host || f.Port != config.Port
@@ -182,6 +187,9 @@ func preferHost(ctx context.Context, config *pgx.ConnConfig, address string) {
 		} else {
 			rest = append(rest, f)
 		}
+	}
+	if readOnly {
+		first, rest = rest, first
 	}
 	all := append(first, rest...)
 	config.Host, config.Port, config.TLSConfig, config.Fallbacks = all[0].Host, all[0].Port, all[0].TLSConfig, all[1:]
@@ -211,6 +219,11 @@ func (m *monitor) watch(ctx context.Context) {
 		return
 	}
 	defer c.PgConn().Conn().Close()
+	identifying, cancel := context.WithTimeout(ctx, serverSilence)
+	defer cancel()
+	if err := m.leaveOtherServers(identifying, c); err != nil {
+		return
+	}
 	m.abandoned.Store(false)
 	for {
 		silent := safego.After(serverSilence, m.abandonServer) // closes c too, which ends the two queries below
@@ -230,6 +243,36 @@ func (m *monitor) watch(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// leaveOtherServers closes the connections that lead to another server than the new connection c. A
+// former primary can keep its sessions after a switchover. Reads on those sessions would miss every
+// later change, which would also look as if the database had gone back in time.
+func (m *monitor) leaveOtherServers(ctx context.Context, c *pgx.Conn) error {
+	if !m.primaryOnly {
+		return nil
+	}
+	// The start time tells servers apart even if a proxy gives them one address.
+	var started time.Time
+	if err := c.QueryRow(ctx, "SELECT pg_postmaster_start_time()").Scan(&started); err != nil {
+		return err
+	}
+	var stale []*trackedConn
+	m.mu.Lock()
+	trackedConnOf(c.PgConn().Conn()).serverStarted = started
+	for other := range m.tracked {
+		if !other.serverStarted.IsZero() && !other.serverStarted.Equal(started) {
+			stale = append(stale, other)
+		}
+	}
+	m.mu.Unlock()
+	for _, other := range stale {
+		other.Close()
+	}
+	if len(stale) > 0 {
+		m.onReset()
+	}
+	return nil
 }
 
 // evictStalled ends the sessions of frozen replicas that block other replicas, and logs each.
@@ -275,6 +318,9 @@ func (m *monitor) check() error {
 func (m *monitor) afterConnect(ctx context.Context, c *pgx.Conn) error {
 	m.abandoned.Store(false)
 	if err := identifyBackend(ctx, c.PgConn()); err != nil {
+		return err
+	}
+	if err := m.leaveOtherServers(ctx, c); err != nil {
 		return err
 	}
 	// A replica with a login of its own acts as the database's owner, who then owns any new tables.

@@ -1,0 +1,55 @@
+package db
+
+import (
+	"database/sql"
+	"testing"
+
+	"muster.internal/internal/testbed"
+	"muster.internal/internal/testbed/pgtest"
+)
+
+// The former primary is made read-only and keeps its sessions. It is not turned into a standby.
+func TestSwitchoverLeavesReadOnlyPrimary(t *testing.T) {
+	t.Parallel()
+	if !testbed.Thorough() {
+		t.Skip("set MUSTER_SUITE=thorough to run the tests on PostgreSQL")
+	}
+	old, err := pgtest.StartWith("--fsync=off")
+	check(t, err)
+	t.Cleanup(old.Stop)
+	check(t, openDB(t, old.URL("postgres")).Close())
+	next, err := old.StartStandby()
+	check(t, err)
+	t.Cleanup(next.Stop)
+	d := openDB(t, urlAt(old.Address()+","+next.Address(), "postgres"))
+	busy, err := d.readPool.Conn(t.Context())
+	check(t, err)
+	defer busy.Close()
+
+	execute := func(server *sql.DB, statement string) {
+		_, err := server.Exec(statement)
+		check(t, err)
+	}
+	execute(old.Admin, "ALTER SYSTEM SET default_transaction_read_only = on")
+	execute(old.Admin, "SELECT pg_reload_conf()")
+	if !testbed.Poll(func() bool { return d.CheckWritable(t.Context()) != nil }) {
+		t.Fatal("the read-only server accepts writes")
+	}
+	d.engine.(*postgres).pool.Reset()
+	if _, err := d.Position(t.Context()); err != nil {
+		t.Errorf("reading while no server takes writes: %v", err)
+	}
+
+	execute(next.Admin, "SELECT pg_promote()")
+	if !testbed.Poll(func() bool { return auditOnce(t, d) == nil }) {
+		t.Fatal("writes did not move to the new primary")
+	}
+	if _, err := busy.ExecContext(t.Context(), "SELECT 1"); err == nil {
+		t.Error("a connection still reads from the former primary")
+	}
+	head, err := d.Position(t.Context())
+	check(t, err)
+	if head.Seq != 1 {
+		t.Errorf("the audit log ends at entry %d, want 1", head.Seq)
+	}
+}
