@@ -54,7 +54,7 @@ const (
 	internalError   errorClass = iota // internal error; details go only to the log
 	retryable                         // serialization conflict; the transaction can be retried
 	unavailable                       // the connection or server is unavailable
-	outOfSpace                        // out of disk space or memory
+	outOfSpace                        // out of disk space
 	busy                              // another process holds the lock
 	uniqueViolation                   // a unique constraint rejected the row
 )
@@ -347,6 +347,29 @@ func (*postgres) classifyError(err error) errorClass {
 		return unavailable
 	}
 	return internalError
+}
+
+// describeUnavailable returns the message for an error of the class unavailable. It does not quote the
+// server, because callers who have not logged in see the message too.
+func describeUnavailable(err error) string {
+	if errors.As(err, new(*modernc.Error)) {
+		return "the database file cannot be read or written; nothing was changed: see the musterd log for the cause"
+	}
+	var answer *pgconn.PgError
+	if !errors.As(err, &answer) {
+		return "the database is not responding; nothing was changed: try again"
+	}
+	switch answer.Code {
+	case "53200":
+		return "the database server is out of memory; nothing was changed: see PostgreSQL's log for the limit that was reached, then try again"
+	case "53300":
+		return "the database server has too many connections; nothing was changed: close some or raise its limit, then try again"
+	case "25006":
+		return "the database is read-only; nothing was changed: try again when a primary accepts writes"
+	case "28000", "28P01":
+		return "the database server refused musterd's login; nothing was changed: check the user and password in MUSTER_STORE, and pg_hba.conf"
+	}
+	return "the database server answered with error " + answer.Code + "; nothing was changed: try again, or see the musterd log for the cause"
 }
 
 func isConnectError(err error) bool { return errors.As(err, new(*pgconn.ConnectError)) }

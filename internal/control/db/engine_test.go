@@ -1,6 +1,16 @@
 package db
 
-import "testing"
+import (
+	"io"
+	"log/slog"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"muster.internal/api"
+)
 
 func TestSQLitePlaceholders(t *testing.T) {
 	for text, want := range map[string]string{
@@ -12,6 +22,28 @@ func TestSQLitePlaceholders(t *testing.T) {
 	} {
 		if got := new(sqlite).rewritePlaceholders(text); got != want {
 			t.Errorf("%q becomes %q, want %q", text, got, want)
+		}
+	}
+}
+
+func TestUnavailableDatabaseNamesTheCause(t *testing.T) {
+	_, cannotOpen := openRaw(t, "sqlite", filepath.Join(t.TempDir(), "missing", "muster.db")).Exec("SELECT 1")
+	for _, c := range []struct {
+		engine engine
+		err    error
+		want   string
+	}{
+		{&postgres{}, &pgconn.PgError{Code: "53200"}, "is out of memory"},
+		{&postgres{}, &pgconn.PgError{Code: "53300"}, "too many connections"},
+		{&postgres{}, &pgconn.PgError{Code: "25006"}, "is read-only"},
+		{&postgres{}, &pgconn.PgError{Code: "57P01"}, "answered with error 57P01"},
+		{&postgres{}, io.ErrUnexpectedEOF, "is not responding"},
+		{&sqlite{}, cannotOpen, "file cannot be read or written"},
+	} {
+		d := &DB{engine: c.engine, log: slog.New(slog.DiscardHandler)}
+		got := d.problemFor("writing", c.err)
+		if !api.IsCode(got, api.CodeUnavailable) || !strings.Contains(got.Error(), c.want) {
+			t.Errorf("%v becomes %q, want an unavailable database with %q", c.err, got, c.want)
 		}
 	}
 }

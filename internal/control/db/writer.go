@@ -496,7 +496,7 @@ func (d *DB) problemFor(name string, err error) error {
 	case class == outOfSpace:
 		p = api.Problemf(api.CodeUnavailable, "the database is out of space; nothing was changed: free disk space on its host, then try again")
 	case class == unavailable:
-		p = api.Problemf(api.CodeUnavailable, "the database is not responding; nothing was changed: try again")
+		p = api.Problemf(api.CodeUnavailable, "%s", describeUnavailable(err))
 	case class == busy || class == retryable || class == uniqueViolation:
 		p = api.Problemf(api.CodeUnavailable, "the database is busy with other writers; nothing was changed: try again")
 	default:
