@@ -77,7 +77,8 @@ func AdoptMasterKey(ctx context.Context, cfg Config) (newCA bool, err error) {
 		return false, err
 	}
 	if cfg.MasterKeyFile == "" {
-		if err := keys.CreateMasterKey(cfg.keyFile()); err != nil {
+		err := keepOwner(cfg.Dir, func() error { return keys.CreateMasterKey(cfg.keyFile()) })
+		if err != nil {
 			return false, err
 		}
 	}
@@ -112,9 +113,11 @@ func withAnyDatabase(ctx context.Context, cfg Config, f func(*Features) error) e
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return err
 	}
-	s, err := openStore(ctx, cfg, store.Options{KeepSchema: true})
-	if err != nil {
-		return err
-	}
-	return errors.Join(f(NewFeatures(s, cfg)), s.Close())
+	return keepOwner(cfg.Dir, func() error {
+		s, err := openStore(ctx, cfg, store.Options{KeepSchema: true})
+		if err != nil {
+			return err
+		}
+		return errors.Join(f(NewFeatures(s, cfg)), s.Close())
+	})
 }

@@ -50,7 +50,8 @@ func Restore(ctx context.Context, cfg Config, file string, identities []age.Iden
 	if err := r.check(ctx, f, identities); err != nil {
 		return r.BackupSummary, fmt.Errorf("cannot restore %s: %w; nothing was written", file, err)
 	}
-	if err := r.write(ctx); err != nil {
+	err = keepOwner(cfg.Dir, func() error { return r.write(ctx) })
+	if err != nil {
 		return r.BackupSummary, fmt.Errorf("cannot restore %s: %w; empty %s and the database before you try again", file, err, cfg.Dir)
 	}
 	return r.BackupSummary, nil
