@@ -250,3 +250,8 @@ func TestKilledRestoreDoesNotStart(t *testing.T) {
 	wantRun(t, 0, "2 blobs", "backup", "--dir", target, "--store", database, "--blobs", bucket, "--recipient", recipient, archive+"2")
 	wantAbsent(t, target+"/blobs/*")
 }
+
+func TestBackupRefusesURL(t *testing.T) {
+	recipient, _ := newBackupKey(t)
+	wantRun(t, exitFailure, "must be a local file", "backup", "--dir", t.TempDir(), "--recipient", recipient, "s3://bucket/muster.age")
+}

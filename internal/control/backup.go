@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"filippo.io/age"
@@ -86,6 +87,9 @@ type backupJob struct {
 func (b *backupJob) run(ctx context.Context, file string, keep time.Duration) (err error) {
 	if keep < 0 {
 		return errors.New("--keep must not be negative")
+	}
+	if strings.Contains(file, "://") {
+		return errors.New("the archive must be a local file; write it to this machine, then copy it")
 	}
 	if _, err := os.Lstat(file); err == nil {
 		return errors.New("the file exists; choose a new name")
