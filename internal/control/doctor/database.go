@@ -32,6 +32,14 @@ func (s *Service) checkDatabase(ctx context.Context) (api.DoctorCheck, error) {
 		s.Log.Warn("the database does not accept writes", "error", err)
 		return failedCheck(next, "%s can be read, but does not accept writes", s.engineName()), nil
 	}
+	_, isRotating, err := s.MasterKeyState(ctx)
+	if err != nil {
+		return api.DoctorCheck{}, err
+	}
+	if isRotating {
+		const finish = "keep both keys; if the rotation was interrupted, repeat musterd rotate-master-key or muster admin master-key rotate"
+		return warningCheck(finish, "a rotation of the master key is unfinished, so some values still need the previous key"), nil
+	}
 	return okCheck("%s, %s, accepts writes", s.engineName(), display.Size(size)), nil
 }
 

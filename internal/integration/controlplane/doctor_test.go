@@ -170,3 +170,11 @@ func TestDoctorFindsAnExpiringSiteCertificate(t *testing.T) {
 	defer p.Control.Close()
 	p.WantCheck("certificates", `^warning: the site certificate expires in 3 days$`)
 }
+
+func TestDoctorFindsUnfinishedKeyRotation(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		p.WantCheck("database", `^ok`)
+		p.ExecBehindItsBack(`UPDATE master_key SET previous_fingerprint = fingerprint`)
+		p.WantCheck("database", `^warning: a rotation of the master key is unfinished`)
+	})
+}
