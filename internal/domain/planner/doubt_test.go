@@ -75,6 +75,25 @@ func TestFailedApplyIsRolledBackWithinMinimum(t *testing.T) {
 	f.expectVersions("111")
 }
 
+// A pipeline can submit the next version before the node has applied the rollback of the last one. The
+// failure that the node still reports is then that version's, and does not excuse the next.
+func TestFailureOfRolledBackVersionIsNotBlamedOnTheNode(t *testing.T) {
+	f := appFleet(t, 3, "a", threeReplicas)
+	f.want(appModule(2, "b", threeReplicas))
+	f.plan()
+	f.failApply(applyFailed, "n1")
+	f.plan()
+	f.expectRollout(api.RolloutRolledBack)
+	f.advance(time.Second)
+	f.expectVersions("111")
+
+	f.want(appModule(3, "c", threeReplicas))
+	f.plan()
+	f.expectVersions("311")
+	f.advance(time.Second)
+	f.expectRollout(api.RolloutRolledBack)
+}
+
 // A node whose apply keeps failing uses the batch while it restarts, but does not fail the rollout.
 func TestDoubtfulPlacementUsesBatch(t *testing.T) {
 	const fields = eachNode + `,"rollout":{"batch":"1"}`

@@ -254,8 +254,11 @@ func (p *plan) updateInPlace(mod *moduleState, r placementRef) {
 	isStableButDown := isStable && pl.Unverified != nil && !n.needsBudget(r.at)
 	hadFailed := isStableButDown && p.verificationFailure(mod.desired, n, r.at) != ""
 	// If the node had trouble even with a revision that is known to work, a failure after this update is more
-	// likely due to the node, such as its labels or values, than to the new revision.
-	hadTrouble := n.wasReverted(pl) || n.isDoubtful(r.at)
+	// likely due to the node, such as its labels or values, than to the new revision. A report from
+	// before the placement's current revision shows no such trouble: it may be about a version that was just
+	// rolled back.
+	failsWithRevision := n.isDoubtful(r.at) && n.seen().Reconciled >= pl.Since
+	hadTrouble := n.wasReverted(pl) || failsWithRevision
 	revisionWasNotAtFault := isStable || pl.Unverified == nil || pl.Unverified.AlreadyFailing
 	blamesNode := hadTrouble && revisionWasNotAtFault
 	if w := p.requestStop(s); w.reason != "" {
