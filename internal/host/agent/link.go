@@ -29,7 +29,7 @@ const (
 
 const (
 	reconcileInterval = 10 * time.Minute // with 10% jitter
-	workloadRetry     = 30 * time.Second // first delay after a workload or the network failed; it doubles each time
+	workloadRetry     = 30 * time.Second // first delay after a workload, the network or a removal failed; it doubles each time
 	commandDelay      = time.Second      // minimum delay between a command and the next poll, so that commands cannot cause a request storm
 )
 
@@ -371,9 +371,10 @@ func (n *node) markLedgerLost() {
 	n.pollAt = n.Clock.Moment().Up + commandDelay
 }
 
-// scheduleRetry records which resources failed in an apply. If a workload or the network failed, it
-// brings the next reconcile forward, with backoff. The network is retried because a failed revert can
-// leave the node unable to reach the control plane.
+// scheduleRetry records which resources failed in an apply. If a workload, the network or a removal
+// failed, it brings the next reconcile forward, with backoff. The network is retried because a failed
+// revert can leave the node unable to reach the control plane. A removal is retried because its obstacle,
+// such as a shell in a disk's directory, ends without an event, and a drain or a move may be waiting for it.
 func (n *node) scheduleRetry(r resource.Report) {
 	n.failing = nil
 	retry := false
@@ -381,7 +382,9 @@ func (n *node) scheduleRetry(r resource.Report) {
 		if l.Outcome != resource.OutcomeFailed && !l.CanGiveUp {
 			continue
 		}
-		retry = retry || l.Ref.Kind().IsWorkload() || l.Ref == resource.NetworkRef
+		if l.CanGiveUp || l.Ref.Kind().IsWorkload() || l.Ref == resource.NetworkRef {
+			retry = true
+		}
 		if !l.Crashed {
 			n.failing = append(n.failing, l.Ref)
 		}

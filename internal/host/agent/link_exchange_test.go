@@ -134,3 +134,14 @@ func TestMissingDocumentsDoNotResetTheBackoff(t *testing.T) {
 		t.Errorf("%d polls have failed in an hour, want %d", got, want)
 	}
 }
+
+// Nothing tells the agent when a busy disk is released, and the removal of its node waits for the unmount.
+func TestFailedRemovalIsRetriedSoon(t *testing.T) {
+	l := newFakeLink(nil)
+	n := &node{Environment: environmentOf(l)}
+	n.reconcileAt = l.now.Up + reconcileInterval
+	n.scheduleRetry(resource.Report{Lines: []resource.Line{{Ref: "disk:/srv/db", Outcome: resource.OutcomeFailed, CanGiveUp: true}}})
+	if delay := n.reconcileAt - l.now.Up; delay != 30*time.Second {
+		t.Errorf("the removal is retried after %v, want 30s", delay)
+	}
+}
