@@ -200,3 +200,24 @@ func TestModuleRestartsInBatches(t *testing.T) {
 		}
 	}
 }
+
+// A module that allows two replicas on a node finds the most room on the node that a replica leaves.
+func TestRequestedMoveLeavesTheNode(t *testing.T) {
+	const twoPerNode = `{"module":"app","version":1,"place":{"replicas":2},"resources":[{"service":{"name":"{{ placement.name }}"}}]}`
+	f := newFleet(t)
+	f.add("n1", 0, "")
+	f.add("n2", 0, "")
+	f.converge()
+	f.want(twoPerNode)
+	f.converge()
+	findPlacement(f.target, f.on("app", "n1").ID).MoveRequested = true
+	f.node("n2").Policy = api.PolicyNoProvision
+	f.converge()
+	f.wantReport("1 hosting the replica that is to move")
+
+	f.node("n2").Policy = api.PolicyInService
+	f.converge()
+	if pl := f.on("app", "n1"); pl != nil {
+		t.Errorf("after the move, %s is on n1:\n%s", pl.Name, f.lastReport())
+	}
+}

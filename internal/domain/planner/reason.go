@@ -109,6 +109,7 @@ const (
 	ownPortConflict
 	ownResourceConflict
 	hostsReplica
+	isBeingLeft
 	holdsStaleData
 
 	durableDiskMissing
@@ -171,6 +172,7 @@ var rejectionTexts = [...]string{
 	ownPortConflict:     "using port %s for %s in its own declaration",
 	ownResourceConflict: "using %s in its own declaration",
 	hostsReplica:        "already hosting a replica",
+	isBeingLeft:         "hosting the replica that is to move",
 	holdsStaleData:      "holding data that an earlier placement left behind (see muster module release)",
 
 	durableDiskMissing:   "missing a disk with enough space",

@@ -272,11 +272,7 @@ func (s *replicaSet) addMissing() {
 			forecast(p.report.Notes, willStopForSpread, pl.Name, p.drainPurpose(n), mod.desired.Place.Spread)
 			s.cancelMove(d.placementRef)
 		default:
-			replacement := s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+": "+d.reason.String())
-			if replacement == nil {
-				s.reportUnmoved(d)
-				s.cancelMove(d.placementRef)
-			}
+			s.replaceDeparting(d)
 		}
 		missing-- // the departing replica now has a replacement, or else stays and counts as a replica itself
 	}
@@ -291,33 +287,6 @@ func (s *replicaSet) addMissing() {
 			return
 		}
 	}
-}
-
-// reportUnmoved reports a departing replica for which no other node has room. That is only a note if
-// its node is being drained and the replica can stop in place instead. Otherwise it is a refusal.
-func (s *replicaSet) reportUnmoved(d *departingReplica) {
-	n, pl := s.p.resolve(d.placementRef)
-	shortage := s.chooser.explainShortage()
-	stopsInPlace := pl.IsSuspended() || s.mod.pace().Minimum < s.mod.desired.Place.Replicas
-	if d.reason == nodeDrained && stopsInPlace {
-		s.p.reportNote(n.subjectOf(pl).because(api.PlanStopsInPlace), stopsInPlaceForDrain, pl.Name, n.title(), shortage)
-		forecast(s.p.report.Notes, willStopInPlace, pl.Name, s.p.drainPurpose(n))
-		return
-	}
-	s.p.reportRefusal(n.subjectOf(pl), moveLacksNode, pl.Name, n.title(), d.reason, shortage)
-}
-
-// stopsInPlaceForReboot reports whether a replica on a rebooting node should stop in place instead of
-// moving. It should if the module can spare one replica, and the move would put the replica in a more
-// crowded group of nodes, such as a rack. The planner never rebalances replicas by itself, so the uneven
-// spread would outlast the reboot.
-func (s *replicaSet) stopsInPlaceForReboot(d *departingReplica) bool {
-	n := &s.p.nodes[d.node]
-	if !n.rebooting || d.reason != nodeDrained {
-		return false
-	}
-	canSpareOne := s.mod.pace().Minimum < s.mod.desired.Place.Replicas
-	return canSpareOne && s.nodeChooser().crowdsGroup(n)
 }
 
 // nodeChooser returns the chooser for new replicas, creating it on first use.
