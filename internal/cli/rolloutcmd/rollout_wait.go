@@ -32,11 +32,8 @@ func WaitForModules(a *cmdutil.App, f api.Fleet, versions map[string]int64) cmdu
 		}
 		firstPending := ""
 		for _, name := range slices.Sorted(maps.Keys(left)) {
-			isStillDesired := slices.ContainsFunc(modules, func(v api.ModuleVersion) bool {
-				return v.Name == name && v.Version == left[name] && v.Desired
-			})
-			if !isStillDesired {
-				if err := checkReplacedVersion(ctx, f, name, left[name], started[name]); err != nil {
+			if desired := desiredVersion(modules, name); desired != left[name] {
+				if err := checkReplacedVersion(ctx, f, name, left[name], desired, started[name]); err != nil {
 					return "", err
 				}
 				delete(left, name)
@@ -53,6 +50,16 @@ func WaitForModules(a *cmdutil.App, f api.Fleet, versions map[string]int64) cmdu
 		}
 		return firstPending, nil
 	}
+}
+
+// desiredVersion returns the desired version of the named module, or 0 if it has none.
+func desiredVersion(modules []api.ModuleVersion, name string) int64 {
+	for _, v := range modules {
+		if v.Name == name && v.Desired {
+			return v.Version
+		}
+	}
+	return 0
 }
 
 // WaitForRollout returns the condition that the rollout *r has succeeded, and keeps *r
@@ -73,8 +80,8 @@ func WaitForRollout(a *cmdutil.App, f api.Fleet, r *api.Rollout) cmdutil.Conditi
 // desired. It returns nil if the version's rollout completed before the version was replaced, and
 // otherwise an error. sawRollout says whether the caller has seen the rollout during this wait. If not,
 // a completed rollout does not count, because it may date from an earlier deployment of the same
-// version.
-func checkReplacedVersion(ctx context.Context, f api.Fleet, name string, version int64, sawRollout bool) error {
+// version. desired is the version that has replaced it, or 0 if the module was removed.
+func checkReplacedVersion(ctx context.Context, f api.Fleet, name string, version, desired int64, sawRollout bool) error {
 	all, err := api.All(ctx, f.Rollouts, api.RolloutFilter{Module: name})
 	if err != nil {
 		return err
@@ -87,7 +94,11 @@ func checkReplacedVersion(ctx context.Context, f api.Fleet, name string, version
 			return nil
 		}
 	}
-	return cmdutil.WithHint(fmt.Errorf("version %d of module %s was superseded: it is no longer desired", version, name), "muster module show "+name)
+	successor := fmt.Sprintf("version %d is desired now", desired)
+	if desired == 0 {
+		successor = "the module was removed"
+	}
+	return cmdutil.WithHint(fmt.Errorf("version %d of module %s was superseded: %s", version, name, successor), "muster module show "+name)
 }
 
 // checkModule returns what the rollout of a module's desired version is waiting for, or "" if the rollout
@@ -283,6 +294,8 @@ func rolloutFailure(r api.Rollout) error {
 	ref := rolloutRef(r)
 	hint := "muster rollout status " + ref + " shows what it is waiting for" + work.RolloutExit(&r).Suffix()
 	switch {
+	case r.State == api.RolloutRolledBack && r.Kind == api.RolloutModule:
+		hint = fmt.Sprintf("the rollback restores version %d; see muster rollout ls %s", r.From.Version, r.Module)
 	case r.State.Ended():
 		hint = "muster rollout ls " + cmp.Or(r.Module, "--all")
 	case r.State == api.RolloutHalted && r.Kind == api.RolloutModule:

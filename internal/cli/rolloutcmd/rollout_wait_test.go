@@ -76,7 +76,7 @@ func TestWaitForModules(t *testing.T) {
 		{2, rollout(2, api.RolloutCompleted, api.ProgressDeferred), "error: module web is not healthy"},
 		{1, rollout(2, api.RolloutRolledBack), "error: the rollout of web version 2 was rolled back"},
 		{3, rollout(2, api.RolloutCompleted), "error: version 2 of module web was superseded"}, // an earlier rollout of it
-		{3, rollout(2, api.RolloutProgressing), "error: version 2 of module web was superseded"},
+		{3, rollout(2, api.RolloutProgressing), "error: version 2 of module web was superseded: version 3 is desired now"},
 	} {
 		var stderr strings.Builder
 		a := &cmdutil.App{Env: cmdutil.Env{Stderr: &stderr, Now: time.Now}}
