@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/rolloutcmd"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/work"
@@ -141,7 +142,7 @@ func isCarriedOut(f cmdutil.Fleet, d *api.PlacementDetail, request api.Placement
 		var reason string // why the request has failed, if it has
 		switch {
 		case request == api.RequestMove && ended && d.State != api.PlacementLost:
-			return awaitReplacement(ctx, f, d)
+			return awaitEndOfMove(ctx, f, d)
 		case ended:
 			reason = "it has ended"
 		case isWithdrawn(request, d, restartedIn):
@@ -194,6 +195,21 @@ func hasTakenEffect(request api.PlacementRequest, p *api.BlueprintPlacement) boo
 // isVerified reports whether p is declared on its node, has come up, and has no change that awaits verification.
 func isVerified(p *api.BlueprintPlacement) bool {
 	return p.Declared() && p.State != api.PlacementReserved && p.Unverified == nil
+}
+
+// awaitEndOfMove returns what a move waits for once the planner has removed the placement old: first for its
+// node to stop it, and then for its replacement.
+func awaitEndOfMove(ctx context.Context, f cmdutil.Fleet, old *api.PlacementDetail) (string, error) {
+	if old.Target != nil && !old.Target.Gone() {
+		x, err := f.Explain(ctx, api.SubjectPlacement, old.ID)
+		if err != nil {
+			return "", err
+		}
+		if removal := rolloutcmd.PendingRemoval(x.Waits); removal != "" {
+			return removal, nil
+		}
+	}
+	return awaitReplacement(ctx, f, old)
 }
 
 // awaitReplacement is the last stage of waiting for a move, once the moved placement (the argument

@@ -164,7 +164,21 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 	case len(d.Next) > 0:
 		return "the planner to update module " + d.Module, nil
 	}
+	if removal := PendingRemoval(d.Waits); removal != "" {
+		return removal, nil
+	}
 	return checkCompletedRollout(a, d)
+}
+
+// PendingRemoval returns what to wait for if one of the planner's waits is for a placement that a reachable
+// node has yet to remove, and otherwise "". Such a placement may still be running, or finishing its work.
+func PendingRemoval(waits []api.PlanLine) string {
+	for _, l := range waits {
+		if l.Reason == api.PlanBeingRemoved {
+			return "a placement to end: " + l.Text
+		}
+	}
+	return ""
 }
 
 // nextTurnWait returns why a reboot rollout has not started on its next node, or "" if d gives no reason.

@@ -55,6 +55,8 @@ func TestWaitForModules(t *testing.T) {
 	}
 	newSecret := rollout(2, api.RolloutCompleted, api.ProgressVerified)
 	newSecret.Next = []api.PlanLine{{Text: "a secret changed"}}
+	scaledDown := rollout(2, api.RolloutCompleted, api.ProgressVerified)
+	scaledDown.Waits = []api.PlanLine{{Text: "web-2 is still being removed", Reason: api.PlanBeingRemoved}}
 	needsRelease := func(progress api.PlacementProgress) api.RolloutDetail {
 		d := rollout(2, api.RolloutProgressing, progress)
 		d.Waits = []api.PlanLine{{Text: "web-1 needs an operator", Attention: api.AttentionDataWaiting}}
@@ -69,6 +71,7 @@ func TestWaitForModules(t *testing.T) {
 		{2, rollout(2, api.RolloutRolledBack), "waiting for the rollout of web version 2 to start"},
 		{2, needsRelease(api.ProgressPending), "error: web-1 needs an operator"},
 		{2, needsRelease(api.ProgressVerifying), "waiting for the rollout"},
+		{2, scaledDown, "waiting for a placement to end: web-2"},
 		{2, newSecret, "waiting for the planner"},
 		{2, rollout(2, api.RolloutPaused), "waiting for the rollout of web version 2 to be resumed"},
 		{2, rollout(2, api.RolloutCompleted, api.ProgressStarting), "waiting for web-1 on n1"},

@@ -98,7 +98,11 @@ func (p *plan) confirmGone(n *node, at int) {
 		pending, done = "is still being stopped on", "has stopped on"
 	}
 	if s == nil || s.Reconciled < pl.AsOf { // the agent has not applied the declaration that stops the placement
-		p.reportWait(n.subjectOf(pl), endWaits, pl.Name, pending, n.title(), n.lagReason(pl.AsOf))
+		about := n.subjectOf(pl)
+		if n.isReachable() && !pl.DeclaredStopped() {
+			about = about.because(api.PlanBeingRemoved)
+		}
+		p.reportWait(about, endWaits, pl.Name, pending, n.title(), n.lagReason(pl.AsOf))
 		return
 	}
 	// If the agent has reverted the removal of a network configuration, the node needs that configuration.
