@@ -228,6 +228,11 @@ func (p *plan) availabilityBlocker(mod *moduleState, n *node, cause stopCause, i
 	if reason := p.agentRestartBlocker(mod, n); reason != "" {
 		return reason
 	}
+	if cause.isSurplus {
+		if reason := p.scaleDownBlocker(mod, n, cause, indexes[0]); reason != "" {
+			return reason
+		}
+	}
 	if minimum := mod.pace().Minimum; minimum > 0 {
 		need := minimum
 		if isRepair {
@@ -300,7 +305,7 @@ func (p *plan) countOthers(mod *moduleState, n *node, cause stopCause, indexes [
 	case others.confirmed >= numNeeded:
 		return up, ""
 	}
-	return up, p.awaitEvidence(mod, n, indexes)
+	return up, p.awaitEvidence(mod, n, indexes, numNeeded)
 }
 
 // describeStale names up to three nodes whose health probe the planner is waiting for. It leaves out n,

@@ -19,7 +19,8 @@ const stragglerShare = 5
 // awaitEvidence is called when the placements at the given indexes of node n could be stopped, except
 // that the health probes of their module are too old. It requests new probes, unless the stop would
 // afterwards still have to wait for the placements to leave DNS. It always returns a reason to wait.
-func (p *plan) awaitEvidence(mod *moduleState, n *node, indexes []int) string {
+// numNeeded is how many other placements must confirm their health.
+func (p *plan) awaitEvidence(mod *moduleState, n *node, indexes []int, numNeeded int) string {
 	e := p.evidenceOf(mod)
 	e.waiting++
 	for _, at := range indexes {
@@ -30,7 +31,7 @@ func (p *plan) awaitEvidence(mod *moduleState, n *node, indexes []int) string {
 			}
 		}
 	}
-	p.probeModule(mod, e)
+	p.probeModule(mod, e, max(numNeeded, mod.pace().Minimum))
 	// Before its update, node n itself has to answer a probe. If n is in the next batch, probe it now,
 	// together with the module's other nodes.
 	if p.isReliable(mod, n, indexes[0]) && e.waiting <= mod.batchSize() {
@@ -67,16 +68,16 @@ func isUnderWay(unverified, next int) bool { return unverified*stragglerShare > 
 // that already have a fresh probe too, so that all answers are fresh at the same time. It also asks
 // the nodes of placements that are about to restart.
 //
-// Among the nodes without a fresh probe, it asks at most twice as many as the module's minimum number of
-// healthy placements, plus spareProbes. It needs the surplus because some nodes may not answer, or may have
-// their own placements stopped. The selection rotates over time, so that silent nodes cannot
+// Among the nodes without a fresh probe, it asks at most twice numNeeded, the number of placements that
+// must confirm their health, plus spareProbes. It needs the surplus because some nodes may not answer, or
+// may have their own placements stopped. The selection rotates over time, so that silent nodes cannot
 // block a stop that the other nodes would permit.
-func (p *plan) probeModule(mod *moduleState, e *evidence) {
+func (p *plan) probeModule(mod *moduleState, e *evidence, numNeeded int) {
 	if e.probed {
 		return
 	}
 	e.probed = true
-	first, limit := 0, 2*mod.pace().Minimum+spareProbes
+	first, limit := 0, 2*numNeeded+spareProbes
 	if limit < len(mod.placements) {
 		// Advance the starting point by limit placements in each period of MaxEvidenceAge.
 		round := uint64(p.input.CreatedAt.Unix()) / uint64(MaxEvidenceAge/time.Second)

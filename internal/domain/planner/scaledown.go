@@ -21,7 +21,7 @@ func (s *replicaSet) removeSurplus() {
 			p.reportWait(n.subjectOf(pl), surplusAwaitsDeclaration, pl.Name, n.title())
 			continue
 		}
-		cause := forRedundancy
+		cause := forScaleDown
 		if s.isArriving(r) {
 			cause = forDiscard
 		}
@@ -113,6 +113,7 @@ const (
 	worthNeverUp
 	worthDown      // it has run, and may have data
 	worthWithdrawn // an earlier plan took it out of DNS for removal, and it is still serving
+	worthFailing   // it still counts as serving, but may have just died
 	worthServing
 	worthVerified // it is up, and has stayed healthy for the minimum time
 )
@@ -134,6 +135,8 @@ func (s *replicaSet) worthOf(r placementRef) int {
 		// This replica was created for an update that was undone. Even if it is verified, rank it
 		// lower, so that it is removed before the replica that it was to replace.
 		return worthServing
+	case isServing && n.hasFailedLatestProbe(r.at):
+		return worthFailing
 	case n.isVerified(r.at):
 		return worthVerified
 	case isServing:
@@ -142,6 +145,26 @@ func (s *replicaSet) worthOf(r placementRef) int {
 		return worthDown
 	}
 	return worthNeverUp
+}
+
+// hasFailedLatestProbe reports whether the latest health probe of the node's placement at the given
+// index has failed, although too few have failed to make it unhealthy.
+func (n *node) hasFailedLatestProbe(at int) bool {
+	seen := n.currentReport(at)
+	return seen != nil && seen.Failing
+}
+
+// scaleDownBlocker returns why the surplus replica at the given index of node n may not be removed yet,
+// or "". A reliable replica goes only once as many others as the module keeps have just confirmed their
+// health. The minimum does not ensure that: it could leave a replica whose node has just died in place of
+// one that works. Once the dead node is missed, its replica is the first to go.
+func (p *plan) scaleDownBlocker(mod *moduleState, n *node, cause stopCause, at int) string {
+	if !p.isReliable(mod, n, at) {
+		return ""
+	}
+	kept := min(mod.desired.Place.Replicas, p.evidenceOf(mod).reliable-1)
+	_, reason := p.countOthers(mod, n, cause, []int{at}, kept)
+	return reason
 }
 
 // removalOrder returns the given replicas in the order in which a scale-down removes them: first

@@ -41,6 +41,9 @@ type stopCause struct {
 	// reliesOnOthers means that the placement ends because other replicas serve in its place. If any
 	// other replica seems to be up, one must confirm that, even if the module's minimum is 0.
 	reliesOnOthers bool
+	// isSurplus means that the placement ends because its module has too many replicas, and nothing
+	// replaces it. The replicas that are kept in its place must all confirm their health.
+	isSurplus bool
 	// skipBudget skips the disruption budget. It is for stops that cannot lower a desired module's
 	// availability.
 	skipBudget bool
@@ -80,8 +83,10 @@ var (
 	// when an operator overrides the windows.
 	forUrgentReboot = stopCause{effect: reserve, wholeNode: true, skipWindow: true}
 
-	// The replica has moved to another node, or its module is scaled down.
+	// The replica has moved to another node, or must leave its node and needs no replacement.
 	forRedundancy = stopCause{effect: remove, dns: api.WithdrawForRemoval, reliesOnOthers: true}
+	// The replica's module is scaled down.
+	forScaleDown = stopCause{effect: remove, dns: api.WithdrawForRemoval, reliesOnOthers: true, isSurplus: true}
 	// The placement's guest is no longer desired, or its disk is being removed.
 	forDeparture = stopCause{effect: remove, dns: api.WithdrawForRemoval}
 	// A replica with the new version has replaced the placement.

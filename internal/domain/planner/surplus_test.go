@@ -78,3 +78,33 @@ func TestScaleDownKeepsAReplicaThatAnswers(t *testing.T) {
 		}
 	}
 }
+
+// With two replicas left, the minimum is 1, which one healthy replica beside a dead one would meet.
+func TestScaleDownDoesNotKeepADeadReplicaInPlaceOfAHealthyOne(t *testing.T) {
+	for _, dead := range []string{"n1", "n2", "n3"} {
+		healthy := slices.DeleteFunc([]string{"n1", "n2", "n3"}, func(node string) bool { return node == dead })
+
+		f := appFleet(t, 3, "one", `"place":{"replicas":3}`)
+		f.node(dead).Seen.Age = time.Minute // its last report says that the replica is healthy
+		f.want(appModule(2, "one", `"place":{"replicas":2}`))
+		f.plan()
+		f.node(dead).Disconnected = true
+		for _, node := range healthy {
+			if !slices.Contains(f.where("app"), node) {
+				t.Fatalf("with %s silent, the replica on %s was removed:\n%s", dead, node, f.lastReport())
+			}
+		}
+		f.converge()
+		if got := f.where("app"); !slices.Equal(got, healthy) {
+			t.Errorf("with %s dead, app runs on %v:\n%s", dead, got, f.lastReport())
+		}
+
+		f = appFleet(t, 3, "one", `"place":{"replicas":3}`)
+		f.node(dead).Seen.Placements[0].Failing = true
+		f.want(appModule(2, "one", `"place":{"replicas":2}`))
+		f.plan()
+		if got := f.where("app"); !slices.Equal(got, healthy) {
+			t.Errorf("after a failed probe on %s, app runs on %v:\n%s", dead, got, f.lastReport())
+		}
+	}
+}
