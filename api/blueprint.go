@@ -146,7 +146,8 @@ type BlueprintPlacement struct {
 	Number  int    `json:"number,omitempty"`
 	Version int64  `json:"version"`
 	// First is set if the module had no other replica when this placement was created. Only such a
-	// replica may start without data; every other replica joins an existing one.
+	// replica may start without data; every other replica joins an existing one. If the module uses
+	// placement.first, the mark is cleared once the replica has been up.
 	First bool `json:"first,omitempty"`
 	// Disk is the ID of the disk that holds the placement's durable data. Transient is the ID of
 	// the disk for data that the placement can afford to lose. The agent finds the two disks by

@@ -37,9 +37,9 @@ func (m *Module) RestartInputs() (variables, secrets []string) {
 }
 
 // isFixedForPlacement reports whether a template variable keeps its value while a placement runs.
-// Lists of placements, labels, values, and the node's address and host name can change.
+// Lists of placements, labels, values, placement.first, and the node's address and host name can change.
 func isFixedForPlacement(variable string) bool {
-	if variable == "node.address" || variable == "node.hostname" {
+	if variable == "node.address" || variable == "node.hostname" || variable == "placement.first" {
 		return false
 	}
 	_, _, isList := SplitListName(variable)

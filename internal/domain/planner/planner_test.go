@@ -151,6 +151,29 @@ func TestPortAllocation(t *testing.T) {
 	}
 }
 
+// A replica that loses its data later must join the others, and not found a second cluster.
+func TestFirstReplicaMayStartEmptyOnlyOnce(t *testing.T) {
+	const text = `{"module":"app","version":1,` + threeReplicas + `,"resources":[
+		{"file":{"path":"/etc/app","template":"{{ placement.first }}"}},{"service":{"name":"app"%s}}]}`
+	for _, restartOn := range []string{"", `,"restart_on":["file:/etc/app"]`} {
+		f := newFleet(t)
+		for _, id := range []string{"n1", "n2", "n3"} {
+			f.add(id, 0, "")
+		}
+		f.converge()
+		f.want(fmt.Sprintf(text, restartOn))
+		f.plan()
+		if got := f.fileOn("n1"); got != "yes" {
+			t.Fatalf("before its first start, placement.first is %q", got)
+		}
+		generation := f.targetNode("n1").Generation
+		f.converge()
+		if got := f.fileOn("n1"); got != "no" || f.targetNode("n1").Generation == generation {
+			t.Errorf("after it was up, placement.first is %q at generation %d; want no, in a new declaration", got, f.targetNode("n1").Generation)
+		}
+	}
+}
+
 // A replica is marked first only if no other existed when it was created. The mark is
 // never passed on, but a new first replica appears once all are gone.
 func TestFirstReplica(t *testing.T) {

@@ -41,6 +41,11 @@ func (p *plan) confirmProgress(n *node) {
 			p.confirmGone(n, at)
 		}
 	}
+	for at := range n.planned.Placements {
+		if n.up[at] {
+			p.retireFirst(n, at)
+		}
+	}
 }
 
 // IsFinished reports whether a placement is confirmed gone, has left no data behind, and has

@@ -216,6 +216,7 @@ const (
 	notAvailable             lineKind = "%s on %s is not available: %s"
 	placementCleanedUp       lineKind = "%s on %s is cleaned up and dropped from the blueprint"
 	placementUp              lineKind = "%s on %s is up"
+	firstRetired             lineKind = "%s on %s may no longer start without data"
 	endWaits                 lineKind = "%s %s %s: %s"
 	revertedEndNeedsRetry    lineKind = "%s %s %s: %s; to try again"
 	endStillReported         lineKind = "%s %s %s: the agent still reports it%s"

@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 )
 
@@ -20,6 +21,7 @@ type moduleInputs struct {
 	usesAdmitted   bool
 	usesHostname   bool
 	usesAddress    bool
+	usesFirst      bool
 
 	version  module.Module      // the version that is described
 	occupies []module.Occupancy // nil until occupancies is called
@@ -63,6 +65,7 @@ func findInputs(m module.Module) *moduleInputs {
 		}
 		inputs.usesHostname = inputs.usesHostname || name == "node.hostname"
 		inputs.usesAddress = inputs.usesAddress || name == "node.address"
+		inputs.usesFirst = inputs.usesFirst || name == "placement.first"
 		group := blueprint.InputKey(name)
 		inputs.usesAdmitted = inputs.usesAdmitted || group == module.Admitted
 		inputs.usesPeers = inputs.usesPeers || group == module.Peers || group == m.Name
@@ -163,6 +166,24 @@ func (p *plan) nodeVariables(n *node) (variables map[string]string, redeclare bo
 	return variables, redeclare
 }
 
+// retireFirst ends a first replica's permission to start without data, once it has been up. A replica that
+// later loses its data would otherwise found a second cluster beside the real one.
+func (p *plan) retireFirst(n *node, at int) {
+	pl := &n.planned.Placements[at]
+	if !pl.First || pl.State != api.PlacementPlaced || n.mustKeepPlacements() {
+		return
+	}
+	inputs := p.inputsInUse(pl)
+	if inputs == nil || !inputs.usesFirst {
+		return
+	}
+	n.editPlacement(at).First = false
+	if !slices.Contains(inputs.pinned, "placement.first") { // otherwise refreshInputs restarts it, within the budget
+		n.bumpGeneration()
+	}
+	p.reportDone(n.subjectOf(pl), firstRetired, pl.Name, n.title())
+}
+
 // inputsInUse returns what the templates of pl's module version depend on. It returns nil if pl is
 // gone or that version is unknown.
 func (p *plan) inputsInUse(pl *api.BlueprintPlacement) *moduleInputs {
@@ -217,7 +238,7 @@ func (p *plan) refreshPlacement(mod *moduleState, r placementRef, restarting *in
 	if m == nil || !pl.InDeclaration() {
 		return
 	}
-	inputs := p.currentInputs(n, m)
+	inputs := p.currentInputs(n, pl, m)
 	// Keep the old value of any variable whose change would give the placement's data another path,
 	// unless an operator has allowed that.
 	p.keepDataPath(r, inputs)
@@ -275,7 +296,7 @@ func setInputs(pl *api.BlueprintPlacement, inputs map[string]string) {
 
 // currentInputs returns the current values, on node n, of the template variables whose change restarts
 // a placement of m. The value of a variable that lists placements is a digest of the list.
-func (p *plan) currentInputs(n *node, m *module.Module) map[string]string {
+func (p *plan) currentInputs(n *node, pl *api.BlueprintPlacement, m *module.Module) map[string]string {
 	pinned := p.inputsOf(m).pinned
 	if len(pinned) == 0 {
 		return nil
@@ -289,6 +310,8 @@ func (p *plan) currentInputs(n *node, m *module.Module) map[string]string {
 			inputs[name] = n.planned.Address
 		case name == "node.hostname":
 			inputs[name] = n.planned.Hostname
+		case name == "placement.first":
+			inputs[name] = resource.YesNo(pl.First)
 		case module.IsNodeVariable(name):
 			inputs[name] = n.planned.Variables[name]
 		case name == module.Peers:

@@ -44,7 +44,7 @@ create_store() {
 		echo "creating a new cluster"
 		monmaptool --create --fsid "$(cat /proc/sys/kernel/random/uuid)" --addv "$name" "[v2:$address:3300,v1:$address:6789]" "$new/map"
 	else
-		cluster mon getmap -o "$new/map" || no "waiting for a quorum to join; a new cluster is created only by the first monitor, while no manager or OSD is placed"
+		cluster mon getmap -o "$new/map" || no "waiting for a quorum to join; a new cluster is created only at the first start of the first monitor, while no manager or OSD is placed"
 		members=$(monmaptool --print "$new/map")
 		! echo "$members" | grep -qF "v2:$address:3300/" || no "waiting until the previous monitor at $address is forgotten"
 	fi

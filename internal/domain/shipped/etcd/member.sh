@@ -64,7 +64,7 @@ join() {
     elif [ "$FIRST" = yes ] && [ ! -e "$data.joined" ]; then
       return
     else
-      wait_for "it cannot join, because no other member has a quorum"
+      wait_for "it cannot join, because no other member has a quorum; if no member has data, remove the module, release its data and add it again"
     fi
   done
 }
