@@ -71,7 +71,9 @@ run)
 	create_link
 	load_peers
 	ip address add "$OVERLAY_ADDRESS/${OVERLAY_NETWORK#*/}" dev "$link"
-	ip link set dev "$link" up
+	# Many networks carry less than 1500 bytes and drop fragments, which stalls every large transfer while ping
+	# still works. This is the smallest MTU that IPv6 allows.
+	ip link set dev "$link" mtu 1280 up
 	systemd-notify --ready
 	while sleep 2 && has_link; do
 		nft list table inet "$table" >/dev/null 2>&1 || add_rules # as after "nft flush ruleset"
