@@ -426,7 +426,8 @@ func (h *Host) stop(name, reason string, limit time.Duration, stopped func(*reco
 }
 
 // Probe returns the state of a guest for a health check. The result's Problem is empty if the guest counts
-// as running, and its Instance identifies the current run, so that a restart can be noticed.
+// as running, and its Instance identifies the current run, so that a restart can be noticed. Probe also
+// returns a running guest to its bridge, if that was created anew.
 func (h *Host) Probe(name string) agent.RunState {
 	r, err := h.load(name)
 	if err != nil {
@@ -450,6 +451,9 @@ func (h *Host) Probe(name string) agent.RunState {
 		return agent.RunState{Problem: "the guest is not running"}
 	case d.state == resource.GuestPaused && !r.MustResume:
 		return agent.RunState{Problem: describePause(name, d), Instance: r.Instance}
+	}
+	if err := keepOnBridge(&r.VM); err != nil {
+		return agent.RunState{Problem: cleanText(err.Error()), Instance: r.Instance}
 	}
 	return agent.RunState{Instance: r.Instance}
 }

@@ -1,0 +1,38 @@
+package vm
+
+import (
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/hosttest"
+)
+
+func TestGuestReturnsToRecreatedBridge(t *testing.T) {
+	hosttest.RequirePrograms(t, "ip")
+	if !hosttest.InNamespaces(t, unix.CLONE_NEWNET, func() {}, func() {}) {
+		return
+	}
+	v := &resource.VM{Name: "db", Bridge: "br0", MAC: "52:00:00:00:00:0a"}
+	hosttest.Sh(t, "ip tuntap add vnet0 mode tap; ip link set vnet0 address fe:00:00:00:00:0a; ip link add other type bridge")
+	for _, step := range []struct{ script, wantError, wantMaster string }{
+		{"ip link add br0 type bridge; ip link set vnet0 master br0", "", "br0"},
+		{"ip link delete br0", "its bridge br0 is missing", ""},
+		{"ip link add br0 type bridge", "", "br0"},
+		{"ip link set vnet0 master other", "run ip link set vnet0 master br0", "other"},
+	} {
+		hosttest.Sh(t, step.script)
+		got := ""
+		if err := keepOnBridge(v); err != nil {
+			got = err.Error()
+		}
+		if !strings.Contains(got, step.wantError) || (got == "") != (step.wantError == "") {
+			t.Errorf("after %q: got the error %q, want %q", step.script, got, step.wantError)
+		}
+		if step.wantMaster != "" {
+			hosttest.Sh(t, "ip link show master "+step.wantMaster+" | grep vnet0")
+		}
+	}
+}
