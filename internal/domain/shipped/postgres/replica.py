@@ -110,6 +110,9 @@ def warnings():
         print("warning PAUSED failover is off; run: patronictl -c", CONFIG, "resume")
     if stuck := [m["host"] for m in cluster["members"] if m is not primary and m["state"] != "streaming"]:
         print("warning NOT_STREAMING the standby on", ", ".join(stuck), "does not stream; unless it is being copied, read the log of patroni there")
+    # Patroni lists hba_file after some starts, although this module never changes it.
+    if pending := {name for m in cluster["members"] for name in m.get("pending_restart_reason", {})} - {"hba_file"}:
+        print("warning PENDING_RESTART the change of", ", ".join(sorted(pending)), "is not in effect; run: muster module restart", read_config()["scope"])
     if primary["name"] != read_config()["name"]:
         return
     if sql("SELECT 1 FROM pg_replication_slots WHERE wal_status = 'lost'"
