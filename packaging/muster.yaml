@@ -6,7 +6,7 @@ section: admin
 maintainer: The maintainers of muster
 license: Apache-2.0
 description: |
-  muster control plane, boot server and CLI
+  control plane, boot server and CLI of muster
   Manages servers from network boot to removal. Contains musterd (control plane),
   muster-booter (DHCP, TFTP and HTTP boot) and muster (command line).
   Run "muster init" to set them up.
@@ -15,6 +15,8 @@ overrides:
   deb:
     depends: [systemd]
     recommends: [muster-host, kmod, mmdebstrap] # for muster init
+rpm:
+  buildhost: localhost # the default, this computer's name, is not reproducible
 contents:
   - src: ${BIN}/musterd
     dst: /usr/bin/musterd
@@ -70,8 +72,60 @@ contents:
   - src: docs/reference/schemas/*.json
     dst: /usr/share/muster/schemas/
     file_info: {mode: 0644}
-  - src: LICENSE
+  - src: ${DOCS}/muster.gz
+    dst: /usr/share/man/man1/muster.1.gz
+    expand: true
+    file_info: {mode: 0644}
+  - src: ${DOCS}/musterd.gz
+    dst: /usr/share/man/man8/musterd.8.gz
+    expand: true
+    file_info: {mode: 0644}
+  - src: ${DOCS}/muster-booter.gz
+    dst: /usr/share/man/man8/muster-booter.8.gz
+    expand: true
+    file_info: {mode: 0644}
+  - src: ${DOCS}/completion.bash
+    dst: /usr/share/bash-completion/completions/muster
+    expand: true
+    file_info: {mode: 0644}
+  - src: ${DOCS}/completion.fish
+    dst: /usr/share/fish/vendor_completions.d/muster.fish
+    expand: true
+    file_info: {mode: 0644}
+  - src: ${DOCS}/completion.zsh
+    dst: /usr/share/zsh/vendor-completions/_muster
+    expand: true
+    packager: deb
+    file_info: {mode: 0644}
+  - src: ${DOCS}/completion.zsh
+    dst: /usr/share/zsh/site-functions/_muster
+    expand: true
+    packager: rpm
+    file_info: {mode: 0644}
+  - src: ${DOCS}/completion.zsh
+    dst: /usr/share/zsh/site-functions/_muster
+    expand: true
+    packager: archlinux
+    file_info: {mode: 0644}
+  - src: ${DOCS}/LICENSE
+    dst: /usr/share/licenses/muster/LICENSE
+    expand: true
+    file_info: {mode: 0644}
+  - src: CHANGELOG.md
+    dst: /usr/share/doc/muster/CHANGELOG.md
+    file_info: {mode: 0644}
+  - src: ${DOCS}/changelog.gz
+    dst: /usr/share/doc/muster/changelog.gz
+    expand: true
+    packager: deb
+    file_info: {mode: 0644}
+  - src: packaging/copyright
     dst: /usr/share/doc/muster/copyright
+    packager: deb
+    file_info: {mode: 0644}
+  - src: packaging/lintian-overrides
+    dst: /usr/share/lintian/overrides/muster
+    packager: deb
     file_info: {mode: 0644}
 scripts:
   postinstall: packaging/muster.postinstall

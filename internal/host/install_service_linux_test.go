@@ -54,10 +54,10 @@ func TestArchivesAndChecksums(t *testing.T) {
 	for _, file := range []string{bin + "/muster-host", bin + "/darwin-arm64/muster", bin + "/windows-amd64/muster.exe", dist + "/muster-host-illumos"} {
 		hosttest.MustRun(t, "install", "-D", os.DevNull, file)
 	}
-	hosttest.Run(t, exec.Command("../../scripts/package", "1", "muster-host", "darwin-arm64", "windows-amd64"), "BIN="+bin, "DIST="+dist, "ARCH=amd64", "PACKAGERS= ")
+	hosttest.Run(t, exec.Command("../../scripts/package", "1", "muster-host", "darwin-arm64", "windows-amd64"), "BIN="+bin, "DIST="+dist, "ARCH=amd64", "PACKAGERS=tar")
 	for file, want := range map[string]string{
 		"muster-host-1-linux-amd64.tar.gz": "muster-host\nmuster-host.LICENSE\n",
-		"muster-cli-1-darwin-arm64.tar.gz": "muster-cli-1/\nmuster-cli-1/LICENSE\nmuster-cli-1/muster\n",
+		"muster-cli-1-darwin-arm64.tar.gz": "muster-cli-1/\nmuster-cli-1/LICENSE\nmuster-cli-1/SECURITY.md\nmuster-cli-1/muster\n",
 	} {
 		if got := hosttest.Run(t, exec.Command("tar", "-tzf", filepath.Join(dist, file))); got != want {
 			t.Errorf("%s holds %q, want %q", file, got, want)

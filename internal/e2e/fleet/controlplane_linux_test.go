@@ -43,7 +43,7 @@ type selfHostedSite struct {
 func TestControlPlaneOnFleet(t *testing.T) {
 	testbed.Part(t, "control-plane")
 	root := databaseDebian(t) // installing the packages on seven machines would take too long
-	hosttest.Run(t, exec.Command("go", "tool", "-modfile=../../../packaging/nfpm.mod", "nfpm", "--version"))
+	downloadPackager(t)
 	if !inNamespace(t) {
 		return
 	}
@@ -105,8 +105,7 @@ func (s *selfHostedSite) refused(command, message string) {
 func (s *selfHostedSite) startFirstNode() {
 	bin := s.TempDir()
 	hosttest.Run(s.T, exec.Command("go", "build", "-o", bin+"/", "../../../cmd/musterd", "../../../cmd/muster", "../../../cmd/muster-booter"), "CGO_ENABLED=0")
-	hosttest.Run(s.T, exec.Command("sh", "-ec", `cd ../../..; go tool -modfile=packaging/nfpm.mod nfpm package -f packaging/muster.yaml -p deb -t $DIST`),
-		"BIN="+bin, "DIST="+s.shared, "VERSION=1.1.0", "ARCH="+runtime.GOARCH)
+	hosttest.Run(s.T, exec.Command("../../../scripts/package", "1.1.0", "muster"), "BIN="+bin, "DIST="+s.shared, "PACKAGERS=deb")
 	blobtest.InMemory(s.whole)
 	s.publishBucket()
 	s.first = s.addNode("first")

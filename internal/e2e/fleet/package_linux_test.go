@@ -157,7 +157,7 @@ func TestTarballForReal(t *testing.T) {
 	testbed.Part(t, "packaging")
 	shared := t.TempDir()
 	hosttest.Run(t, exec.Command("go", "build", "-trimpath", "-o", shared+"/bin/", "../../../cmd/musterd", "../../../cmd/muster", "../../../cmd/muster-host"), "CGO_ENABLED=0")
-	hosttest.Run(t, exec.Command("../../../scripts/package", "0.0.1", "muster-host"), "BIN="+shared+"/bin", "DIST="+shared, "PACKAGERS= ")
+	hosttest.Run(t, exec.Command("../../../scripts/package", "0.0.1", "muster-host"), "BIN="+shared+"/bin", "DIST="+shared, "PACKAGERS=tar")
 	page, err := os.ReadFile("../../../docs/how-to/install-agent.md")
 	if err != nil {
 		t.Fatal(err)

@@ -11,7 +11,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -107,10 +106,7 @@ func newProductionSite(t *testing.T) *productionSite {
 func (f *realFleet) buildPackages() {
 	bin := f.TempDir()
 	hosttest.Run(f.T, exec.Command("go", "build", "-ldflags=-s -w", "-o", bin+"/", "../../../cmd/..."), "CGO_ENABLED=0")
-	// scripts/package would also spend a minute on compressing tarballs.
-	hosttest.Run(f.T, exec.Command("sh", "-ec", `cd ../../..; mkdir $DIST
-		for name in muster muster-host; do go tool -modfile=packaging/nfpm.mod nfpm package -f packaging/$name.yaml -p deb -t $DIST; done
-		cd $DIST; sha256sum *.deb >SHA256SUMS`), "BIN="+bin, "DIST="+f.shared+"/dist", "VERSION=0.0.1", "ARCH="+runtime.GOARCH)
+	hosttest.Run(f.T, exec.Command("../../../scripts/package", "0.0.1"), "BIN="+bin, "DIST="+f.shared+"/dist", "PACKAGERS=deb")
 }
 
 func (s *productionSite) addHost(address string) siteHost {

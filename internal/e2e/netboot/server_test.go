@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"sync"
 	"syscall"
@@ -20,18 +19,15 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// builtPackages returns a directory with the packages of "make deb". They are not compressed, to save time.
+// builtPackages returns a directory with the packages of "make deb".
 var builtPackages = sync.OnceValues(func() (string, error) {
 	programs, err := builtPrograms()
 	if err != nil {
 		return "", err
 	}
 	dist := filepath.Join(builtDir, "dist")
-	c := exec.Command("sh", "-ec", `cd ../../..; mkdir "$DIST"
-		for name in muster muster-host; do
-			{ cat packaging/$name.yaml; echo 'deb: {compression: none}'; } | go tool -modfile=packaging/nfpm.mod nfpm package -f - -p deb -t "$DIST"
-		done`)
-	c.Env, c.Stderr = append(os.Environ(), "BIN="+programs, "DIST="+dist, "VERSION=0.0.1", "ARCH="+runtime.GOARCH), os.Stderr
+	c := exec.Command("../../../scripts/package", "0.0.1")
+	c.Env, c.Stderr = append(os.Environ(), "BIN="+programs, "DIST="+dist, "PACKAGERS=deb"), os.Stderr
 	return dist, c.Run()
 })
 
