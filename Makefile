@@ -62,7 +62,7 @@ site: ## run examples/site in containers, and patch, replace, restore and power 
 	scripts/suite run site
 
 upgrade: ## upgrade older replicas, a booter and agents one at a time under load; needs root (FROM=git revision, or absolute directory of programs)
-	MUSTER_UPGRADE_FROM=$(FROM) scripts/suite test 'TestUpgrade(SingleServer|Replicas)'
+	MUSTER_UPGRADE_FROM=$(FROM) scripts/suite test 'TestUpgrade(SingleServer|Replicas|Packages)'
 
 firmware: ## provision a VM with each kind of firmware, and print the time to each stage; needs root
 	scripts/suite test TestLabProvision
@@ -89,16 +89,16 @@ deb: build ## build only this computer's Debian packages into dist/, in place of
 	rm -f dist/*.deb
 	PACKAGERS=deb scripts/package $(VERSION)
 
-package: ## build deb, rpm and Arch packages and tarballs for amd64 and arm64, the CLI for macOS and Windows, the SmartOS agent and checksums into dist/ (VERSION=0.1.0)
+package: ## build deb, rpm and Arch packages and tarballs for amd64 and arm64, the CLI for macOS and Windows, the SmartOS agent, a bill of materials and checksums into dist/ (VERSION=0.1.0)
 	set -e; for arch in amd64 arm64; do \
 		GOOS=linux GOARCH=$$arch go build $(FLAGS) -o bin/linux-$$arch/ ./cmd/...; \
 		ARCH=$$arch BIN=bin/linux-$$arch scripts/package $(VERSION); \
 	done
-	GOOS=illumos GOARCH=amd64 go build $(FLAGS) -o dist/muster-host-illumos ./cmd/muster-host
+	GOOS=illumos GOARCH=amd64 go build $(FLAGS) -o bin/illumos-amd64/ ./cmd/muster-host
 	GOOS=darwin GOARCH=arm64 go build $(FLAGS) -o bin/darwin-arm64/ ./cmd/muster
 	GOOS=darwin GOARCH=amd64 go build $(FLAGS) -o bin/darwin-amd64/ ./cmd/muster
 	GOOS=windows GOARCH=amd64 go build $(FLAGS) -o bin/windows-amd64/ ./cmd/muster
-	scripts/package $(VERSION) darwin-arm64 darwin-amd64 windows-amd64
+	scripts/package $(VERSION) illumos-amd64 darwin-arm64 darwin-amd64 windows-amd64 sbom
 	@ls -l dist | awk 'NR>1 {printf "%-52s %5.1f MiB\n", $$NF, $$5/1048576}'
 
 packages: ## install QEMU, firmware and the other programs of the lab and of CI

@@ -304,20 +304,24 @@ func (m *realMachine) enroll(labels map[string]string) {
 		m.Fatal(err)
 	}
 	m.mustExec("/shared/muster-host", "enroll", "--again", "--token", "@/shared/"+m.name+"/token", "--uuid", m.uuid)
-	nodes, err := api.All(m.Context(), m.Admin.Nodes, api.NodeFilter{})
-	if err != nil {
-		m.Fatal(err)
-	}
-	for _, n := range nodes {
-		if n.ServerUUID == m.uuid && n.State != api.NodeDecommissioned {
-			m.node = n.ID
-		}
-	}
+	m.findNode()
 	if len(labels) > 0 {
 		m.mustSucceed(m.Admin.ChangeMachines(m.Context(), api.MachineChange{IDs: []string{m.node}, Labels: api.LabelChange{Set: labels}}))
 	}
 	m.mustExec("systemctl", "enable", "muster-host")
 	m.mustExec("systemctl", "restart", "muster-host")
+}
+
+// findNode notes the ID of the node as which the machine has enrolled.
+func (m *realMachine) findNode() {
+	m.Helper()
+	nodes, err := api.All(m.Context(), m.Admin.Nodes, api.NodeFilter{})
+	m.mustSucceed(nil, err)
+	for _, n := range nodes {
+		if n.ServerUUID == m.uuid && n.State != api.NodeDecommissioned {
+			m.node = n.ID
+		}
+	}
 }
 
 // mustSucceed fails the test if an API call returned an error.

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -14,7 +13,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/blob/blobtest"
-	"muster.internal/internal/host/hosttest"
 	"muster.internal/internal/image"
 	"muster.internal/internal/testbed"
 )
@@ -25,7 +23,7 @@ const replicaCA = "/var/lib/musterd/tls/ca.pem"
 func TestProductionGuideForReal(t *testing.T) {
 	testbed.Part(t, "first-node")
 	siteDebian(t) // while the network is still available
-	hosttest.Run(t, exec.Command("go", "tool", "-modfile=../../../packaging/nfpm.mod", "nfpm", "--version"))
+	downloadPackager(t)
 	if !inNamespace(t) {
 		return
 	}

@@ -49,7 +49,7 @@ func siteRoot(t *testing.T) string {
 func newWholeSite(t *testing.T) *wholeSite {
 	root := siteRoot(t) // while the network is still available
 	blobtest.Weed(t)
-	hosttest.Run(t, exec.Command("go", "tool", "-modfile=../../../packaging/nfpm.mod", "nfpm", "--version"))
+	downloadPackager(t)
 	if !inNamespace(t) {
 		return nil
 	}
