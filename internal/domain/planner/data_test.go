@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/blueprint"
@@ -237,6 +238,33 @@ func TestLeftBehindData(t *testing.T) {
 	f.release("wiki", api.ReleaseDataRequest{Node: "a"})
 	if f.converge(); len(f.leftBehind()) != 0 || f.node("a").State != api.NodeDecommissioned {
 		t.Errorf("left %v:\n%s", f.leftBehind(), f.lastReport())
+	}
+}
+
+// A replica that fails after a drain, and again with a new version, still has the data that it wrote before.
+func TestReplicaThatFailsAfterDrainKeepsItsData(t *testing.T) {
+	const text = `{module: wiki, version: %d, place: {replicas: 1}, health: {port: 80}, rollout: {auto_rollback: false}, resources: [
+		{file: {path: /etc/first, template: "{{ placement.first }}"}}, {container: {name: wiki, image: "wiki:%[1]d", mounts: [` + wikiMount + `]}}]}`
+	f := newFleet(t)
+	f.add("a", 0, "")
+	f.want(fmt.Sprintf(text, 1))
+	f.converge()
+	f.setPolicy("a", api.PolicyQuiesce)
+	f.converge()
+	f.hosts["a"].unhealthy[f.target.Nodes[0].Placements[0].ID] = "it crashed"
+	f.setPolicy("a", api.PolicyInService)
+	f.converge()
+	f.advance(time.Hour)
+	f.want(fmt.Sprintf(text, 2))
+	f.converge()
+	if pl := f.on("wiki", "a"); pl.Version != 2 || pl.State != api.PlacementReserved {
+		t.Fatalf("the replica should have version 2, and not be up: %+v", pl)
+	}
+
+	f.unwant("wiki")
+	f.converge()
+	if left := f.leftBehind(); len(left) != 1 || !left[0].Retained {
+		t.Errorf("left %v, want the replica's data retained:\n%s", left, f.lastReport())
 	}
 }
 

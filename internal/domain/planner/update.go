@@ -271,7 +271,9 @@ func (p *plan) updateInPlace(mod *moduleState, r placementRef) {
 	} else {
 		p.reportDone(n.subjectOf(pl), placementUpdated, pl.Name, n.title(), mod.desired.Version, pl.Version)
 	}
-	if hadFailed { // it was not working before, so its start does not count as a restart
+	// The start of a placement that was not working does not count as a restart. A reserved placement keeps its
+	// verification, because only that shows whether it has ever been up, and so whether it has data.
+	if hadFailed && pl.State != api.PlacementReserved {
 		pl.Unverified = p.newVerification(n, false)
 	}
 	n.noteFailingNode(pl)
