@@ -29,6 +29,9 @@ const (
 	lockRetryDelay = 2 * time.Second
 	// installTimeout is the time limit for one package, including its download.
 	installTimeout = 30 * time.Minute
+	// patchTimeout is the time limit for installing all the updates of a patch. Killing the package manager
+	// leaves packages broken, so this only ends a run that hangs. The rollout reports a slow one much earlier.
+	patchTimeout = 6 * time.Hour
 )
 
 // Driver manages package resources. It caches the installed packages until the
@@ -40,6 +43,7 @@ type Driver struct {
 	image       string            // the name of the image that muster booted the machine with, or ""
 	environment []string          // additional variables for the package manager
 	wait        time.Duration     // how long to wait for the package manager's lock
+	timeout     time.Duration     // replaces installTimeout in tests
 	installed   map[string]string // the installed versions, by name; nil until loadInstalled
 	automatic   map[string]bool   // the packages marked as automatically installed; nil until IsAutomatic needs it
 	background  context.Context   // nil unless the driver belongs to a Watcher
@@ -402,6 +406,11 @@ func notOfferedError(r packageRule, providers []string) error {
 
 // run runs one package manager command, retrying while another process holds the lock.
 func (p *Driver) run(m *manager, command []string) (string, error) {
+	return p.runWithin(cmp.Or(p.timeout, installTimeout), m, command)
+}
+
+// runWithin is like run, and kills the command after the given time.
+func (p *Driver) runWithin(timeout time.Duration, m *manager, command []string) (string, error) {
 	via, err := proxy.Load()
 	if err != nil {
 		return "", err
@@ -410,7 +419,7 @@ func (p *Driver) run(m *manager, command []string) (string, error) {
 	for {
 		// Keep the whole output. If part of a simulation were dropped, a removal could go unnoticed.
 		buffer := &tool.Tail{Limit: 16 << 20}
-		err := tool.RunDetached(cmp.Or(p.background, context.Background()), buffer, command, installTimeout,
+		err := tool.RunDetached(cmp.Or(p.background, context.Background()), buffer, command, timeout,
 			slices.Concat(p.environment, m.environment, via.Environment()))
 		out := via.Redact(buffer.String())
 		if err == nil || !m.locked.matches(out) {

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -441,5 +442,15 @@ func testDnfPatch(t *testing.T) {
 	h.instruction = api.PatchInstruction{Rollout: "third", Patch: api.Patch{Packages: []string{"new"}}}
 	if r := h.succeed(api.PatchPrepare); r.Updates != 0 || !strings.HasPrefix(r.Skipped, "new (kept back; see dnf upgrade") {
 		t.Errorf("with a missing dependency: %+v", r)
+	}
+}
+
+func TestPatchOutlastsTheLimitForOnePackage(t *testing.T) {
+	r := patchRun{Driver: &Driver{root: t.TempDir(), timeout: time.Nanosecond}, manager: managers["apt"]}
+	if _, err := r.run(r.manager, []string{"true"}); err == nil {
+		t.Error("an ordinary command outlasted the limit")
+	}
+	if _, err := r.runScripts([]string{"true"}); err != nil {
+		t.Error(err)
 	}
 }
