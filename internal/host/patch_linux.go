@@ -36,7 +36,9 @@ func (n *linuxNode) patch(i api.PatchInstruction, d *resource.Declaration) api.P
 	defer quiet.Suspend()()
 	defer debug.FreeOSMemory()      // the next instruction may be hours away
 	defer n.packages.Request(false) // report the packages as they are afterward
-	carryOut := func() api.PatchResult { return packages.New().Patch(i, d, api.ParseImageRef(n.image).Name) }
+	carryOut := func() api.PatchResult {
+		return packages.New().StopWith(n.patches.Abandoned()).Patch(i, d, api.ParseImageRef(n.image).Name)
+	}
 	if i.Stage != api.PatchInstall || d == nil {
 		return carryOut()
 	}

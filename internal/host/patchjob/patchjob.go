@@ -39,9 +39,14 @@ type Runner struct {
 	declaration *resource.Declaration
 	plane       ControlPlane
 	newest      *api.PatchInstruction // the latest unfinished instruction; nil while idle
+	// download is the latest instruction to prepare that has begun, and abandonDownload cancels it.
+	download        api.PatchInstruction
+	abandonDownload context.CancelFunc
+
+	abandoned context.Context // only the goroutine that carries out instructions uses it
 }
 
-// NewRunner returns a runner that stops reporting when ctx ends. It never interrupts a package manager.
+// NewRunner returns a runner that stops reporting when ctx ends. It never interrupts an installation.
 func NewRunner(ctx context.Context, clock Clock, patch Func, log func(string)) *Runner {
 	return &Runner{clock: clock, ctx: ctx, patch: patch, log: log}
 }
@@ -65,6 +70,10 @@ func (r *Runner) BeginApply(d *resource.Declaration) (end func(resource.Report, 
 // Faulty returns the resources that the last apply did not leave as declared. Only a Func may call it, and
 // only for api.PatchInstall, because the runner then holds the lock that guards the list.
 func (r *Runner) Faulty() []resource.Ref { return r.faulty }
+
+// Abandoned returns a context that ends when the current instruction should be given up. That happens only
+// to a download, when another rollout has taken over the node. Only a Func may call it.
+func (r *Runner) Abandoned() context.Context { return r.abandoned }
 
 // applyWait is how long AwaitApply waits for the agent's main loop to begin applying the declaration. Once
 // the apply has begun, it has no time limit.
@@ -127,6 +136,15 @@ func (r *Runner) Start(response api.LinkResponse, plane ControlPlane) {
 		r.clock.Go(context.Background(), func(context.Context) { r.run(response.Patch) }) // run watches r.ctx
 	}
 	r.newest = response.Patch
+	r.abandonStaleDownload()
+}
+
+// abandonStaleDownload cancels the download of an earlier rollout, because a mirror that has stalled would
+// otherwise hold up the newest one. A resumed rollout keeps its download, which may only be slow. r.mu must be held.
+func (r *Runner) abandonStaleDownload() {
+	if r.abandonDownload != nil && r.download.Rollout != r.newest.Rollout {
+		r.abandonDownload()
+	}
 }
 
 // run carries out the instruction i and reports its result. It then goes on with the newest instruction that
@@ -150,8 +168,15 @@ func (r *Runner) carryOut(i api.PatchInstruction) (result api.PatchResult) {
 		r.changing.Lock(r.clock)
 		defer r.changing.Unlock()
 	}
+	abandoned, abandon := context.WithCancel(context.Background())
+	defer abandon()
+	r.abandoned = abandoned
 	r.mu.Lock()
 	d := r.declaration
+	if i.Stage == api.PatchPrepare {
+		r.download, r.abandonDownload = i, abandon
+		r.abandonStaleDownload()
+	}
 	r.mu.Unlock()
 	if err := i.Validate(); err != nil {
 		result.Error = "its agent refused the instruction: " + err.Error()

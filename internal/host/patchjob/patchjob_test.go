@@ -90,3 +90,29 @@ func TestResultOfInstallationWaitsForApply(t *testing.T) {
 		}
 	})
 }
+
+func TestOnlyADownloadGivesWayToAnotherRollout(t *testing.T) {
+	for _, c := range []struct {
+		stage    api.PatchStage
+		next     string
+		givesWay bool
+	}{{api.PatchPrepare, "second", true}, {api.PatchPrepare, "first", false}, {api.PatchInstall, "second", false}} {
+		testbed.Synctest(t, func(t *testing.T) {
+			plane := planeFunc(func(api.PatchResult) error { return nil })
+			contexts := make(chan context.Context, 2)
+			var r *Runner
+			r = NewRunner(t.Context(), bubbleClock{}, func(api.PatchInstruction, *resource.Declaration) api.PatchResult {
+				contexts <- r.Abandoned()
+				<-t.Context().Done()
+				return api.PatchResult{}
+			}, func(string) {})
+
+			r.Start(api.LinkResponse{Patch: &api.PatchInstruction{ID: "1", Rollout: "first", Stage: c.stage}}, plane)
+			abandoned := <-contexts
+			r.Start(api.LinkResponse{Patch: &api.PatchInstruction{ID: "2", Rollout: c.next, Stage: api.PatchPrepare}}, plane)
+			if gaveWay := abandoned.Err() != nil; gaveWay != c.givesWay {
+				t.Errorf("%+v: it gave way: %v", c, gaveWay)
+			}
+		})
+	}
+}

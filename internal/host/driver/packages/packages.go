@@ -47,6 +47,7 @@ type Driver struct {
 	installed   map[string]string // the installed versions, by name; nil until loadInstalled
 	automatic   map[string]bool   // the packages marked as automatically installed; nil until IsAutomatic needs it
 	background  context.Context   // nil unless the driver belongs to a Watcher
+	abandoned   context.Context   // nil unless StopWith was called
 
 	// These are the resources of the declaration that is being applied, and a function that reports
 	// whether the agent may change one of them. Expect sets both.
@@ -419,7 +420,7 @@ func (p *Driver) runWithin(timeout time.Duration, m *manager, command []string) 
 	for {
 		// Keep the whole output. If part of a simulation were dropped, a removal could go unnoticed.
 		buffer := &tool.Tail{Limit: 16 << 20}
-		err := tool.RunDetached(cmp.Or(p.background, context.Background()), buffer, command, timeout,
+		err := tool.RunDetached(cmp.Or(p.background, p.abandoned, context.Background()), buffer, command, timeout,
 			slices.Concat(p.environment, m.environment, via.Environment()))
 		out := via.Redact(buffer.String())
 		if err == nil || !m.locked.matches(out) {

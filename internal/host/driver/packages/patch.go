@@ -2,6 +2,7 @@ package packages
 
 import (
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
@@ -56,6 +57,12 @@ type patchRun struct {
 
 // An unsupportedError says why a machine cannot be patched as asked. Trying again does not help.
 type unsupportedError struct{ error }
+
+// StopWith makes the driver kill its commands when ctx ends, and returns the driver.
+func (p *Driver) StopWith(ctx context.Context) *Driver {
+	p.abandoned = ctx
+	return p
+}
 
 // Patch carries out the instruction i, which must be valid. d is the machine's declaration, or nil.
 // image is the name of the image with which muster booted the machine, or "". Updating a package
