@@ -16,6 +16,7 @@ require (
 	github.com/docker/go-units v0.5.0 // sizes in flags, such as 2GiB
 	github.com/go-crypt/x v0.4.17 // SHA-512 crypt(3), for root passwords
 	github.com/go-json-experiment/json v0.0.0-20250725192818-e39067aee2d2 // jsontext, until encoding/json/jsontext needs no GOEXPERIMENT
+	github.com/godbus/dbus/v5 v5.1.0 // shutdown inhibitors, from logind
 	github.com/golang-jwt/jwt/v5 v5.3.1 // tickets (HS256)
 	github.com/google/uuid v1.6.0 // node ids (UUIDv7)
 	github.com/gopacket/gopacket v1.7.7 // packet captures, pcap and pcapng
@@ -90,7 +91,6 @@ require (
 	github.com/gobwas/httphead v0.1.0 // indirect
 	github.com/gobwas/pool v0.2.1 // indirect
 	github.com/gobwas/ws v1.4.0 // indirect
-	github.com/godbus/dbus/v5 v5.1.0 // indirect
 	github.com/inconshreveable/mousetrap v1.1.0 // indirect
 	github.com/jackc/pgpassfile v1.0.0 // indirect
 	github.com/jackc/pgservicefile v0.0.0-20240606120523-5a60cdf6a761 // indirect

@@ -19,6 +19,7 @@ import (
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/driver/packages"
+	"muster.internal/internal/host/driver/systemd"
 	"muster.internal/internal/host/nodeclient"
 	"muster.internal/internal/host/state"
 	"muster.internal/internal/proto/setup"
@@ -321,7 +322,12 @@ func (n *linuxNode) MarkProven() error {
 	return saveProven(n.dir)
 }
 
-func (n *linuxNode) IsPackageManagerRunning() bool { return packages.New().IsRunning() }
+func (n *linuxNode) RebootObstacle() string {
+	if packages.New().IsRunning() {
+		return "the package manager"
+	}
+	return systemd.ShutdownInhibitor(n.ctx)
+}
 
 func (n *linuxNode) Reboot() error {
 	if err := restoreBootOrder(); err != nil {

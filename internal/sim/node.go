@@ -267,4 +267,4 @@ type FixedAgent struct{}
 func (FixedAgent) Updated() bool                             { return false }
 func (FixedAgent) MarkProven() error                         { return nil }
 func (FixedAgent) Rollback() (*resource.AgentRollback, bool) { return nil, false }
-func (FixedAgent) IsPackageManagerRunning() bool             { return false }
+func (FixedAgent) RebootObstacle() string                    { return "" }

@@ -129,9 +129,16 @@ func (l *fakeLink) ConfirmStopped() (api.StopReceipt, error) {
 	return l.confirm()
 }
 
-func (l *fakeLink) Updated() bool                 { return l.updated != "" && l.updated == l.state }
-func (l *fakeLink) MarkProven() error             { l.proven++; return nil }
-func (l *fakeLink) IsPackageManagerRunning() bool { return l.now.Up < l.installsUntil }
+func (l *fakeLink) Updated() bool     { return l.updated != "" && l.updated == l.state }
+func (l *fakeLink) MarkProven() error { l.proven++; return nil }
+
+func (l *fakeLink) RebootObstacle() string {
+	if l.now.Up < l.installsUntil {
+		return "the package manager"
+	}
+	return ""
+}
+
 func (l *fakeLink) Reboot() error {
 	l.logEvent("reboot")
 	return nil

@@ -86,10 +86,11 @@ func (n *node) handleCommand(kind api.CommandKind) {
 		if n.rebooting { // the command is resent until the machine has rebooted
 			return
 		}
-		// A reboot would leave packages half installed. The command arrives again with the next poll.
-		if kind == api.CommandRebootDrained && n.System.IsPackageManagerRunning() {
-			n.Log("the reboot waits for the package manager to finish")
-			return
+		if kind == api.CommandRebootDrained {
+			if obstacle := n.System.RebootObstacle(); obstacle != "" {
+				n.Log("the reboot waits for " + obstacle + " to finish")
+				return // the command arrives again with the next poll
+			}
 		}
 		if err := n.System.Reboot(); err != nil {
 			n.Log("cannot reboot as requested: " + err.Error())

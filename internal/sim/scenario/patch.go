@@ -68,7 +68,12 @@ func (m *machine) install() {
 	m.w.must(m.kernel.Sleep(m.w.ctx, installTime))
 }
 
-func (s monitoredSession) IsPackageManagerRunning() bool { return s.m.installing }
+func (s monitoredSession) RebootObstacle() string {
+	if s.m.installing {
+		return "the package manager"
+	}
+	return ""
+}
 
 func (s monitoredSession) TakeTrigger() (trigger string) {
 	trigger, s.m.trigger = s.m.trigger, ""
