@@ -133,10 +133,14 @@ func (rr *rebootRollout) wasRestartedInstead(entry *api.RolloutNode, boot *Boot)
 func (rr *rebootRollout) hasReturned(entry *api.RolloutNode, n *node) bool {
 	boot := &n.input.Boot
 	returned := boot.Completed > entry.Reboots && boot.ID != entry.BootID
+	hasNotGoneDown := boot.ID == entry.BootID && n.isReachable()
 	switch {
 	case boot.Queued && !boot.Delivered && rr.isOverdue(entry): // in a patch rollout, this step begins before the reboot command is delivered
 		rr.fail(entry, "its reboot could not begin within %v; see muster boot booter ls, and muster machine explain %s",
 			rr.rollout.Deadline(), entry.ID)
+	case hasNotGoneDown && rr.isOverdue(entry): // a power cycle would interrupt the work that the agent is waiting for
+		rr.fail(entry, "it did not return within %v, and is still connected from its earlier boot; "+
+			"its agent reboots once no package manager runs and nothing inhibits shutdown; see muster machine logs %s", rr.rollout.Deadline(), entry.ID)
 	case !returned && rr.isOverdue(entry):
 		rr.fail(entry, "it did not return within %v; check its screen and power-cycle it", rr.rollout.Deadline())
 	case !returned:

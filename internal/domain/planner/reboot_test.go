@@ -103,6 +103,8 @@ func TestRebootKeepsModuleMinimum(t *testing.T) {
 func TestRebootFailureHalts(t *testing.T) {
 	for want, fault := range map[string]func(upgrade){
 		"did not return within 20m0s": func(upgrade) {},
+		"is still connected from":     func(upgrade) {},
+		"and power-cycle it":          func(u upgrade) { u.node("n1").Disconnected = true },
 		"returned with image old":     func(u upgrade) { u.boot("n1", oldImage) },
 		"without reporting its image": func(u upgrade) { u.boot("n1", api.ImageRef{}) },
 		"it is unhealthy: it crashed": func(u upgrade) { u.boot("n1", newImage); u.breakApp("n1") },
