@@ -20,7 +20,7 @@ const (
 	UnitInactive   UnitState = iota
 	UnitActive               // active without a process of its own, like a target or a finished oneshot service
 	UnitStarting             // starting, or queued to start
-	UnitRunning              // a service that has a process, or that keeps something up until it is stopped
+	UnitRunning              // a service that has a process or keeps something up, or a configured mount
 	UnitRestarting           // its process has exited, and systemd will start it again
 	UnitFailed
 )
@@ -129,6 +129,8 @@ func (g unitGraph) describe(s *api.Services, name string) {
 		if !u.Transient && !slices.ContainsFunc(u.Triggers, g.isDeclaredStopped) {
 			s.Failed = append(s.Failed, name)
 		}
+	case starter == manually && path.Ext(name) == ".mount":
+		// A file system that someone has mounted by hand is no workload that a reboot would stop.
 	case starter == atBoot && g.triggered[name]:
 		// A service that a socket, timer or path unit can start may exit when it is idle, so it is reported
 		// only if it fails.

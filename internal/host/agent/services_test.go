@@ -43,12 +43,15 @@ func TestDescribeServices(t *testing.T) {
 		"user@1000.service":     {State: UnitRunning},
 		"run-u7.service":        {State: UnitFailed, Transient: true},
 		"srv.mount":             {State: UnitFailed, WantedBy: boot},
+		"data.mount":            {State: UnitRunning, WantedBy: boot},
+		"media.mount":           {State: UnitRunning},
 		"between-tries.service": {State: UnitRestarting, WantedBy: boot},
 		"looping.service":       {State: UnitRunning, WantedBy: boot, Restarts: CrashLoopRestarts, Uptime: time.Second},
 	}
 	installed := []string{"enabled.service", "db@.service", "backup.service", "enabled.service"}
 	want := api.Services{
 		Running: []api.RunningService{
+			{Name: "data.mount"},
 			{Name: "db.service", For: "database.service"},
 			{Name: "db@main.service", For: "database.service"},
 			{Name: "enabled.service", StartedAt: 1e6},

@@ -350,11 +350,12 @@ func testSurvey(t *testing.T) {
 	const oneshot = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/true\n"
 	writeUnit(t, "firstboot.service", oneshot+installSection)
 	writeUnit(t, "tunnel.service", oneshot+"ExecStop=/bin/true"+installSection)
+	writeUnit(t, "pool.service", "[Unit]\nDefaultDependencies=no\nBefore=local-fs.target\n"+oneshot+installSection)
 	writeUnit(t, "renamed.service", "[Service]\nExecStart=/bin/sleep 1000\n")
-	hosttest.Sh(t, "cd "+UnitDir+"; ln -s renamed.service former.service; rm booted.service; systemctl daemon-reload; systemctl start firstboot tunnel")
-	defer hosttest.Sh(t, "systemctl stop firstboot tunnel")
+	hosttest.Sh(t, "cd "+UnitDir+"; ln -s renamed.service former.service; rm booted.service; systemctl daemon-reload; systemctl start firstboot tunnel pool")
+	defer hosttest.Sh(t, "systemctl stop firstboot tunnel pool")
 	s = Survey(t.Context(), nil)
-	for name, isLost := range map[string]bool{"booted.service": true, "tunnel.service": true, "firstboot.service": false} {
+	for name, isLost := range map[string]bool{"booted.service": true, "tunnel.service": true, "pool.service": true, "firstboot.service": false} {
 		if slices.Contains(s.Losses(nil), name) != isLost {
 			t.Errorf("%s: a reboot would stop %v", name, s.Losses(nil))
 		}

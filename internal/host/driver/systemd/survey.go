@@ -35,13 +35,13 @@ func Survey(ctx context.Context, declaredUnits map[string]bool) api.Services {
 	if _, err := os.Stat("/run/systemd/system"); err != nil {
 		return api.Services{Unchecked: "it does not run systemd"}
 	}
-	units, err := readUnits(ctx)
-	if err != nil {
-		return api.Services{Unchecked: "cannot read its units from systemd: " + err.Error()}
-	}
 	installed, aliases, err := listServiceFiles(unitDirs)
 	if err != nil {
 		return api.Services{Unchecked: "cannot list its unit files: " + err.Error()}
+	}
+	units, err := readUnits(ctx, installed)
+	if err != nil {
+		return api.Services{Unchecked: "cannot read its units from systemd: " + err.Error()}
 	}
 	// Add the aliases from the unit files, because systemd reports only the units that it has loaded.
 	for alias, name := range aliases {
@@ -52,8 +52,8 @@ func Survey(ctx context.Context, declaredUnits map[string]bool) api.Services {
 	return agent.DescribeServices(units, installed, declaredUnits)
 }
 
-// listServiceFiles returns the names of the service files in dirs, and the service for which each alias
-// stands. It leaves out the links to /dev/null that mask a unit, and the aliases of templates.
+// listServiceFiles returns the names of the service and mount files in dirs, and the service for which each
+// alias stands. It leaves out the links to /dev/null that mask a unit, and the aliases of templates.
 func listServiceFiles(dirs []string) (names []string, aliases map[string]string, _ error) {
 	aliases = map[string]string{}
 	for _, dir := range dirs {
@@ -62,7 +62,7 @@ func listServiceFiles(dirs []string) (names []string, aliases map[string]string,
 			return nil, nil, err
 		}
 		for _, e := range entries {
-			if path.Ext(e.Name()) != ".service" {
+			if kind := path.Ext(e.Name()); kind != ".service" && kind != ".mount" {
 				continue
 			}
 			target := e.Name()
@@ -94,8 +94,8 @@ func linkedName(link string) string {
 
 // readUnits returns the state of all loaded units. Details cost further calls, so it reads them only for
 // units that are running, starting or failing, for active sockets, timers and path units, and for the
-// units that pull those in.
-func readUnits(ctx context.Context) (map[string]agent.Unit, error) {
+// units that pull those in. installed holds the names of the unit files.
+func readUnits(ctx context.Context, installed []string) (map[string]agent.Unit, error) {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 	bus, err := dbus.NewSystemdConnectionContext(ctx)
@@ -110,7 +110,7 @@ func readUnits(ctx context.Context) (map[string]agent.Unit, error) {
 	units := map[string]agent.Unit{}
 	var queue []string // the units whose details are needed
 	for _, status := range listed {
-		state := unitState(status)
+		state := unitState(status, installed)
 		if state == agent.UnitActive && path.Ext(status.Name) == ".service" {
 			state, err = exitedState(ctx, bus, status.Name)
 			if err != nil {
@@ -153,8 +153,11 @@ func isTrigger(name string) bool {
 	return slices.Contains([]string{".socket", ".timer", ".path"}, path.Ext(name))
 }
 
-func unitState(s dbus.UnitStatus) agent.UnitState {
-	isService := path.Ext(s.Name) == ".service"
+// unitState returns what a unit is doing. A mount with a unit file, which includes a line in fstab, counts as
+// a service, because it stays inactive without failing if a new kernel has no driver for its device.
+func unitState(s dbus.UnitStatus, installed []string) agent.UnitState {
+	isConfiguredMount := path.Ext(s.Name) == ".mount" && slices.Contains(installed, s.Name)
+	isService := path.Ext(s.Name) == ".service" || isConfiguredMount
 	isUp := (&unit{active: s.ActiveState}).isRunning()
 	isStarting := s.ActiveState == "activating" || s.JobType == "start" || s.JobType == "restart"
 	switch {
@@ -174,17 +177,16 @@ func unitState(s dbus.UnitStatus) agent.UnitState {
 	return agent.UnitInactive
 }
 
-// exitedState returns the state of a service that is active without a process. If the service has an
-// ExecStop command and can be enabled, it keeps something up, such as a firewall or a tunnel, and counts as
-// UnitRunning. Any other service is a finished job, and counts only as UnitActive, because it should
-// not be expected again after a reboot: it may run at the first boot only, or for a device whose name
-// changes.
+// exitedState returns the state of a service that is active without a process. If the service keeps
+// something up and can be enabled, it counts as UnitRunning. Any other service is a finished job, and counts
+// only as UnitActive, because it should not be expected again after a reboot: it may run at the first boot
+// only, or for a device whose name changes.
 func exitedState(ctx context.Context, bus *dbus.Conn, name string) (agent.UnitState, error) {
-	stop, err := bus.GetServicePropertyContext(ctx, name, "ExecStop")
+	keepsUp, err := keepsSomethingUp(ctx, bus, name)
 	if err != nil {
 		return 0, err
 	}
-	if commands, _ := stop.Value.Value().([][]any); len(commands) == 0 {
+	if !keepsUp {
 		return agent.UnitActive, nil
 	}
 	file, err := bus.GetUnitPropertyContext(ctx, name, "UnitFileState")
@@ -195,6 +197,24 @@ func exitedState(ctx context.Context, bus *dbus.Conn, name string) (agent.UnitSt
 		return agent.UnitActive, nil
 	}
 	return agent.UnitRunning, nil
+}
+
+// keepsSomethingUp reports whether a service without a process has an ExecStop command, like a firewall or a
+// tunnel, or provides local file systems, like zfs-mount.service.
+func keepsSomethingUp(ctx context.Context, bus *dbus.Conn, name string) (bool, error) {
+	stop, err := bus.GetServicePropertyContext(ctx, name, "ExecStop")
+	if err != nil {
+		return false, err
+	}
+	if commands, _ := stop.Value.Value().([][]any); len(commands) > 0 {
+		return true, nil
+	}
+	before, err := bus.GetUnitPropertyContext(ctx, name, "Before")
+	if err != nil {
+		return false, err
+	}
+	later, _ := before.Value.Value().([]string)
+	return slices.Contains(later, "local-fs.target"), nil
 }
 
 // readDetails returns a unit's aliases and dependencies, and for a service also its uptime and restarts.
