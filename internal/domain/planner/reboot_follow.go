@@ -236,6 +236,8 @@ func (n *node) rebootProblem(entry *api.RolloutNode) (problem string, unverified
 			return pl.Name + " is not up: " + n.unavailableReason(pl, at), nil
 		case !n.isVerified(at):
 			unverified = pl
+		case n.hasFailedLatestProbe(at): // the next node's turn could begin before further probes make it unhealthy
+			return pl.Name + " has failed its latest health check", nil
 		}
 	}
 	if n.input.Boot.ApplyFailed && !entry.ApplyFailed && !n.input.Boot.failsOnlyIn(entry.GivenUp) {

@@ -92,6 +92,23 @@ func TestRebootCanaryThenBudget(t *testing.T) {
 	u.expect(api.RolloutCompleted, "done done done done")
 }
 
+func TestTurnDoesNotEndWithAFailedProbe(t *testing.T) {
+	for failing, want := range map[bool]api.RebootStep{false: api.RebootDone, true: api.RebootVerifying} {
+		u := newUpgrade(t, 2, eachNode)
+		u.expect(api.RolloutProgressing, "rebooting pending")
+		u.boot("n1", newImage)
+		for range 8 {
+			u.now = u.now.Add(10 * time.Second)
+			u.deploy()
+			u.node("n1").Seen.Placements[0].Failing = failing
+			u.plan()
+		}
+		if got := u.rollout().Nodes[0].Step; got != want {
+			t.Errorf("failing=%v: the node is %s, want %s:\n%s", failing, got, want, u.lastReport())
+		}
+	}
+}
+
 func TestRebootKeepsModuleMinimum(t *testing.T) {
 	u := newUpgrade(t, 3, `"place":{"each_node":true,"minimum":2}`)
 	u.budget.MaxUnavailable = "3"
