@@ -19,7 +19,11 @@ const maxLinks = 40
 // OpenParent opens the parent directory of p, and returns it with the last element of
 // p. It follows root's own symbolic links, such as /bin. It does not follow links owned
 // by other accounts or located in directories that others can write to (CWE-59).
+// It fails instead of blocking if the file system of p does not answer.
 func OpenParent(p string) (dir int, name string, err error) {
+	if err := CheckResponds(p); err != nil {
+		return -1, "", err
+	}
 	parent, name := path.Split(p)
 	dir, err = openWithoutLinks(parent)
 	if errors.Is(err, unix.ELOOP) || errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.EPERM) {
@@ -43,6 +47,9 @@ func openWithoutLinks(dir string) (int, error) {
 // ResolveParents resolves the symbolic links in a path, except in its last element. It returns the
 // path unchanged if the links cannot be resolved.
 func ResolveParents(full string) string {
+	if err := CheckResponds(full); err != nil {
+		return full
+	}
 	// Most paths have no links, and one system call shows that faster than inspecting each element.
 	if fd, err := openWithoutLinks(path.Dir(full)); err == nil {
 		unix.Close(fd)

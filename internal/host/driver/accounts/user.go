@@ -15,6 +15,7 @@ import (
 
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/passwd"
+	"muster.internal/internal/host/safepath"
 	"muster.internal/internal/host/tool"
 )
 
@@ -172,6 +173,9 @@ func (d *Driver) addUser(u *resource.User) error {
 	// If the home directory is left from an earlier account, prefer the IDs of its owner. The user
 	// then keeps its files even if the agent has lost its record of the IDs.
 	home := cmp.Or(u.Home, "/home/"+u.Name)
+	if err := safepath.CheckResponds(home); err != nil {
+		return err
+	}
 	preferredUID, preferredGID := noID, noID
 	var st unix.Stat_t
 	if unix.Lstat(home, &st) == nil && st.Uid != 0 && users.isUnassigned(int(st.Uid)) {

@@ -43,6 +43,9 @@ func (u *localUser) ensureHome() error {
 	if u.home == noHome {
 		return fmt.Errorf("the home of %s is %s; declare another one for its keys", u.name, noHome)
 	}
+	if err := safepath.CheckResponds(u.home); err != nil {
+		return err
+	}
 	if _, err := os.Lstat(u.home); err == nil {
 		return nil
 	}

@@ -1,0 +1,64 @@
+package safepath
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/testbed"
+)
+
+func TestStalledFileSystem(t *testing.T) {
+	if !hosttest.InNamespaces(t, unix.CLONE_NEWNS, func() { hosttest.MakeMountsPrivate(t) }, func() {}) {
+		return
+	}
+	// Nothing reads this device, so every request to the file system blocks until the device is closed.
+	device, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err != nil {
+		t.Skip("FUSE is not available: ", err)
+	}
+	share, link := t.TempDir(), t.TempDir()+"/link"
+	if err := os.Symlink(share, link); err != nil {
+		t.Fatal(err)
+	}
+	if err := unix.Mount("none", share, "fuse", 0, fmt.Sprintf("fd=%d,rootmode=40000,user_id=0,group_id=0", device)); err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Unmount(share, unix.MNT_DETACH)
+
+	patient := probeTimeout
+	probeTimeout = 50 * time.Millisecond
+	for _, p := range []string{share + "/a", share + "/b", share + "/b/c"} {
+		_, _, err := OpenParent(p)
+		if !strings.Contains(fmt.Sprint(err), "at "+share+" has not answered") {
+			t.Errorf("%s: %v", p, err)
+		}
+		ResolveParents(p)
+	}
+	blocked := 0
+	for p := range probes.Range {
+		if strings.HasPrefix(p.(string), share) {
+			blocked++
+		}
+	}
+	if blocked != 1 {
+		t.Errorf("%d probes are blocked, want 1", blocked)
+	}
+	for p, stalled := range map[string]string{share: share, link + "/a": link} {
+		if err := CheckResponds(p); !strings.Contains(fmt.Sprint(err), "at "+stalled+" has not answered") {
+			t.Errorf("%s: %v", p, err)
+		}
+	}
+	probeTimeout = patient
+	if err := CheckResponds(link); err != nil {
+		t.Errorf("the link itself is not on the stalled file system: %v", err)
+	}
+
+	unix.Close(device)
+	testbed.WaitFor(t, "the file system to answer", func() bool { return CheckResponds(share+"/a") == nil })
+}
