@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -131,6 +132,32 @@ func TestArchiveAdoption(t *testing.T) {
 	h.write("app/data", "mine", 0o600, 7)
 	h.converge("", "restored")
 	h.expect("app 700 0:0", "app/a 600 7:7 old", "app/data 600 7:7 mine")
+}
+
+func TestArchiveKeepsLinkedStorage(t *testing.T) {
+	h := newPathHost(t)
+	h.converge(declareArchive(t, hosttest.MakeTar(t, "v1/a=one", "data->v1"), ""))
+	list := declareArchive(t, hosttest.MakeTar(t, "data/seed=x"), "")
+	h.converge(list) // the archive's own link gives way
+	h.must(os.RemoveAll(h.path("app/data")))
+	h.must(os.Symlink("/srv/disk", h.path("app/data")))
+	h.apply(list, resource.OutcomeFailed, `"data" would replace a link`)
+	h.expect("app 755 0:0", "app/data -> /srv/disk")
+	h.converge(declareArchive(t, hosttest.MakeTar(t, "a=two"), ""))
+	h.expect("app 755 0:0", "app/a 755 0:0 two", "app/data -> /srv/disk")
+}
+
+func TestArchiveKeepsMountedStorage(t *testing.T) {
+	if !hosttest.InNamespaces(t, syscall.CLONE_NEWNS, func() { hosttest.MakeMountsPrivate(t) }, func() {}) {
+		return
+	}
+	h := newPathHost(t)
+	h.converge(declareArchive(t, hosttest.MakeTar(t, "a=one"), ""))
+	h.must(os.Mkdir(h.path("app/data"), 0o755))
+	hosttest.Mount(t, "tmpfs", h.path("app/data"), 0)
+	h.apply(declareArchive(t, hosttest.MakeTar(t, "a=two"), ""), resource.OutcomeFailed, "app/data would be moved away")
+	h.must(syscall.Unmount(h.path("app/data"), 0))
+	h.expect("app 755 0:0", "app/a 755 0:0 one", "app/data 755 0:0")
 }
 
 // An upgrade that stops after any step is completed, and loses no other files.

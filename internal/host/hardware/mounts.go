@@ -14,6 +14,11 @@ import (
 // escapes, such as \040 for a space.
 type Mount struct{ Device, Root, Path, Filesystem, Source string }
 
+// EscapeMount escapes a path as the kernel's mount tables do.
+func EscapeMount(path string) string {
+	return strings.NewReplacer(" ", `\040`, "\t", `\011`, "\n", `\012`, `\`, `\134`).Replace(path)
+}
+
 // ReadMounts returns the mount table. Of two mounts at one path, the later hides the earlier.
 func ReadMounts(proc fs.FS) (all []Mount, err error) {
 	text, err := fs.ReadFile(proc, "self/mountinfo")

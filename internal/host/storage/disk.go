@@ -58,13 +58,8 @@ func (k *DiskDriver) StateOn() string { return k.stateOn }
 // mountsAt returns the mounts at a path, topmost last.
 func (m *DataDisks) mountsAt(at string) ([]hardware.Mount, error) {
 	all, err := hardware.ReadMounts(m.Proc)
-	at = escapeMount(at)
+	at = hardware.EscapeMount(at)
 	return slices.DeleteFunc(all, func(on hardware.Mount) bool { return on.Path != at }), err
-}
-
-// escapeMount escapes a path as the kernel's mount tables do.
-func escapeMount(path string) string {
-	return strings.NewReplacer(" ", `\040`, "\t", `\011`, "\n", `\012`, `\`, `\134`).Replace(path)
 }
 
 // DiskPresence returns a string that changes whenever one of the disks is plugged in, unplugged, mounted or

@@ -12,6 +12,7 @@ import (
 	unitname "github.com/coreos/go-systemd/v22/unit"
 	"golang.org/x/sys/unix"
 
+	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/safepath"
 	"muster.internal/internal/sys/atomicfile"
 )
@@ -49,7 +50,7 @@ func inFstab(table, at string) (string, error) {
 	for lines.Scan() {
 		fields := strings.Fields(lines.Text())
 		isEntry := len(fields) > 1 && !strings.HasPrefix(fields[0], "#")
-		if isEntry && filepath.Clean(fields[1]) == escapeMount(at) {
+		if isEntry && filepath.Clean(fields[1]) == hardware.EscapeMount(at) {
 			return strings.Join(fields, " "), nil
 		}
 	}

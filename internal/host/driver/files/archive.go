@@ -285,6 +285,9 @@ func (d *archiveDir) prepare(a *resource.Archive, access safepath.Permissions) e
 		if err := extractArchive(root, file, size, a.StripComponents); err != nil {
 			return err
 		}
+		if err := d.checkAttachedStorage(root); err != nil {
+			return err
+		}
 		if err := chownUnpacked(root, access); err != nil {
 			return err
 		}
