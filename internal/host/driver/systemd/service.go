@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path"
 	"slices"
 	"strings"
 	"time"
@@ -299,6 +298,11 @@ func (s *Driver) Put(r *resource.Service) error {
 	if isAlias && u.isEnabled() && !enabled {
 		return fmt.Errorf("%s is an alias, which disabling may delete; declare %s instead", r.Name, u.id)
 	}
+	if u != nil && !running {
+		if err := s.checkSocketsDeclared(u, s.readUnit); err != nil {
+			return err
+		}
+	}
 	if err := s.unblock(r.Name); err != nil {
 		return err
 	}
@@ -385,18 +389,6 @@ func (s *Driver) setState(name string, enabled, running bool) error {
 			s.Remarks.Add(name, "%s, which it had started, is stopped with it", holder.id)
 			return s.runJob(holder.id, "stop", s.bus.StopUnitContext)
 		}
-	}
-	return nil
-}
-
-// socketHolder returns the running service that a socket unit has passed its socket to. It returns nil if
-// there is none, or if the unit is not a socket.
-func (s *Driver) socketHolder(socket *unit) *unit {
-	if path.Ext(socket.id) != ".socket" || len(socket.triggers) != 1 || socket.accepts {
-		return nil
-	}
-	if u, _ := s.readUnit(socket.triggers[0]); u != nil && u.isRunning() {
-		return u
 	}
 	return nil
 }
