@@ -50,9 +50,10 @@ type route struct {
 type origin int
 
 const (
-	fromOther origin = iota // the kernel, a router advertisement or a routing daemon
+	fromOther origin = iota // the kernel or a routing daemon
 	fromStatic
 	fromDHCP
+	fromRA // a router advertisement
 )
 
 // matches reports whether the kernel's route r is the declared route.

@@ -109,6 +109,14 @@ func changeNetworks(t *testing.T, h *Host, m *manager) {
 	put(network())
 	expect(ownRules, "^3\n")
 
+	if m == &networkd {
+		hosttest.Sh(t, `ip address add 198.51.100.50/32 dev backup; ip route add 10.78.0.0/16 via 198.51.100.1
+			ip rule add priority 50 from 10.77.0.0/16 table 66`)
+		put(network("dhcp4: true", "dhcp4: true, dhcp4-overrides: {route-metric: 150}"))
+		expect(leaseRoute, "metric 150", "ip address show backup", "198.51.100.50/32", "ip route show 10.78.0.0/16", "dev backup",
+			"ip rule", "lookup 66", ownRules, "^3\n")
+	}
+
 	put(network("dhcp4: true", "dhcp4: true, dhcp4-overrides: {route-metric: 300, hostname: web1}",
 		`macaddress: "02:00:00:00:00:99"`, "", "from: 198.51.100.11, ", "",
 		"10, table: 7}\n    - {to: 10.7", "10, table: 8}\n    - {to: 10.7"))

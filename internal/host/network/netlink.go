@@ -112,7 +112,7 @@ func addAddresses(byIndex map[int]*device, family int) error {
 
 var (
 	origins = map[netlink.RouteProtocol]origin{
-		unix.RTPROT_BOOT: fromStatic, unix.RTPROT_STATIC: fromStatic, unix.RTPROT_DHCP: fromDHCP,
+		unix.RTPROT_BOOT: fromStatic, unix.RTPROT_STATIC: fromStatic, unix.RTPROT_DHCP: fromDHCP, unix.RTPROT_RA: fromRA,
 	}
 	scopes = map[netlink.Scope]string{
 		netlink.SCOPE_UNIVERSE: resource.ScopeGlobal, netlink.SCOPE_LINK: resource.ScopeLink,

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -393,6 +392,10 @@ func (h *Host) resetLeftovers(k kernel, old *record, n *resource.Network) {
 	old = cmp.Or(old, &record{Network: new(resource.Network)})
 	previous := old.Network
 	h.dropRules(k, previous, n)
+	undisturbed := k.undisturbedLinks(old, n)
+	if old.manager() == &networkd {
+		_ = h.keepForeign(undisturbed)
+	}
 
 	// Prepare the interfaces that n declares.
 	declared := map[*device]resource.Link{}
@@ -401,7 +404,7 @@ func (h *Host) resetLeftovers(k kernel, old *record, n *resource.Network) {
 			declared[d] = l
 			if l.Type != resource.LinkEthernet && k.mustRecreate(d, l, previous, n) {
 				h.ip("link", "delete", "dev", d.name)
-			} else {
+			} else if !undisturbed[l.ID] {
 				h.dropUndeclared(d, l)
 			}
 		}
@@ -475,72 +478,6 @@ func (h *Host) restoreMACs(k kernel, old *record, n *resource.Network) (err erro
 func (h *Host) ip(args ...string) { _, _ = h.Run(append([]string{"ip"}, args...)...) }
 
 const ethernetMTU = 1500
-
-// dropRules removes the routing policy rules that the previous configuration declares and n does not.
-// The network manager would remove them only a moment later, and until then an old rule could make a
-// broken configuration seem to work.
-func (h *Host) dropRules(k kernel, previous, n *resource.Network) {
-	kept := map[string]bool{}
-	for _, r := range allRules(n) {
-		kept[r.String()] = true
-	}
-	for _, declared := range allRules(previous) {
-		if r, exists := k.findRule(declared); exists && !kept[declared.String()] {
-			version := "-4"
-			if r.IsIPv6() {
-				version = "-6"
-			}
-			h.ip(append([]string{version, "rule", "delete"}, strings.Fields(r.String())...)...)
-		}
-	}
-}
-
-func allRules(n *resource.Network) (all []resource.RoutingRule) {
-	for _, l := range n.Links() {
-		all = append(all, l.RoutingPolicy...)
-	}
-	return all
-}
-
-// dropUndeclared removes the routes and addresses of d that l does not declare. The network manager would do
-// so only a moment later. Until then the agent could reach the control plane through an old route or address,
-// and wrongly confirm that the new configuration works.
-func (h *Host) dropUndeclared(d *device, l resource.Link) {
-	for _, r := range d.routes {
-		isUndeclared := r.origin == fromStatic && !slices.ContainsFunc(l.AllRoutes(), r.matches)
-		// A route from a DHCP lease must go too if it contradicts l's DHCP options. systemd-networkd would keep
-		// it across a restart, and add the new routes beside it.
-		hasOldDHCPOptions := bool(l.DHCP4) && r.violates(l.DHCP())
-		if isUndeclared || hasOldDHCPOptions {
-			h.ip(slices.Concat([]string{"route", "delete"}, strings.Fields(r.String()), []string{"dev", d.name})...)
-		}
-	}
-	for _, a := range d.addresses {
-		if !a.isAllowedOn(l) {
-			h.ip("address", "delete", a.Prefix.String(), "dev", d.name)
-		}
-	}
-}
-
-// isAllowedOn reports whether an interface that is declared as l may have the address a, because l declares
-// the address or lets the interface get it automatically.
-func (a address) isAllowedOn(l resource.Link) bool {
-	ip := a.Addr()
-	isDeclared := slices.ContainsFunc(l.Addresses, func(text string) bool { return netip.MustParsePrefix(text) == a.Prefix })
-	isLinkLocal := ip.IsLinkLocalUnicast() && (ip.Is4() || l.HasIPv6LinkLocal())
-	if isDeclared || isLinkLocal || ip.IsLoopback() {
-		return true
-	}
-	if !a.dynamic {
-		return false
-	}
-	if !ip.Is6() {
-		return bool(l.DHCP4)
-	}
-	hasIPv6 := l.Master == "" && l.HasIPv6LinkLocal()
-	acceptsRA := l.AcceptRA == nil || bool(*l.AcceptRA)
-	return hasIPv6 && (bool(l.DHCP6) || acceptsRA)
-}
 
 // mustRecreate reports whether the virtual interface d must be deleted and created again to match l,
 // its declaration in the new configuration n. An existing bridge is always changed in place, which
