@@ -421,3 +421,16 @@ func TestQuirksAndTFTPLimits(t *testing.T) {
 		t.Errorf("a file that no quirk names is served: %+v", p)
 	}
 }
+
+// The iPXE of Debian 13 asks the TFTP server for its script without the directory from which it was loaded.
+func TestAutoexecIsServedWithoutADirectory(t *testing.T) {
+	s := newSegment(t, nil)
+	for _, name := range []string{"autoexec.ipxe", "/autoexec.ipxe"} {
+		if got, _ := s.sendTFTP(ownAddress, tftp.Request{Name: name}).download(); string(got) != boot.AutoexecScript {
+			t.Errorf("%s: got %q, want the script", name, got)
+		}
+	}
+	if p := s.sendTFTP(otherAddress, tftp.Request{Name: "autoexec.ipxe"}).read(); p.Op != tftp.OpError {
+		t.Errorf("a host that is no machine got %+v, want an error", p)
+	}
+}

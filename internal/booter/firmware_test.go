@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/proto/dhcp"
 	"muster.internal/internal/testbed"
 )
@@ -52,7 +53,7 @@ func TestHTTPBoot(t *testing.T) {
 				t.Fatalf("got %d bytes, want %d", len(got), len(program))
 			}
 			dir := url[:strings.LastIndex(url, "/")]
-			if got := httpGet(t, dir+"/autoexec.ipxe", 200); got != "" {
+			if got := httpGet(t, dir+"/autoexec.ipxe", 200); got != boot.AutoexecScript {
 				t.Errorf("autoexec.ipxe: %q", got)
 			}
 			httpGet(t, dir+"/snponly-arm64.efi", 404) // a missing loader

@@ -145,11 +145,11 @@ func (b *Booter) serveMachineFile(w http.ResponseWriter, r *http.Request, q *fil
 		b.serveScript(w, r, q, scriptRequest{file, r.URL.Query().Get("uuid"), serviceTag(r.URL.RawQuery), arch, hasArch, boot.Render})
 	case boot.GRUBScriptPath:
 		b.serveScript(&grubErrorWriter{ResponseWriter: w}, r, q, grubScriptRequest(r))
-	case autoexec: // iPXE first looks for this file next to its own binary, and gets an empty one
+	case autoexec: // iPXE first looks for this file next to its own binary
 		d, _ := q.decide(boot.Autoexec)
-		if authorize(w, q, autoexec, &d, 0) {
-			writeText(w, r, nil)
-			q.finish(outcomeDone, "", 0)
+		if authorize(w, q, autoexec, &d, int64(len(boot.AutoexecScript))) {
+			writeText(w, r, []byte(boot.AutoexecScript))
+			q.finish(outcomeDone, "", int64(len(boot.AutoexecScript)))
 		}
 	case boot.SSHKeysPath:
 		serveSSHKeys(w, r, q)

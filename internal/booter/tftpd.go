@@ -112,8 +112,10 @@ func (t *transfers) handleRequest(ctx context.Context, raw []byte, src netip.Add
 	case boot.IsGRUBConfig(r.Name):
 		file = boot.GRUBConfigName
 		content, d = q.decideGRUBConfig(b.site.At(t.local))
-	case namesMachine && file == autoexec:
+	case strings.TrimPrefix(file, "/") == autoexec: // iPXE may ask for it without the machine's directory
+		file = autoexec
 		d, _ = q.decide(boot.Autoexec)
+		content = []byte(boot.AutoexecScript)
 	case namesMachine && q.policy.IsLoader(file):
 		content, d = q.decideLoader(file)
 	default:

@@ -36,7 +36,7 @@ const (
 	Address Stage = iota
 	// Loader is the network boot program that firmware loads over TFTP or HTTP.
 	Loader
-	// Autoexec is the script that a loader looks for in its own directory. It is empty.
+	// Autoexec is the script that a loader looks for in its own directory; see AutoexecScript.
 	Autoexec
 	// Start is the first-stage script, which reports the machine's identity.
 	Start

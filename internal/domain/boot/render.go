@@ -68,6 +68,26 @@ func busAddr(a netip.AddrPort) string {
 	return a.Addr().String() + ":" + strconv.Itoa(int(a.Port()))
 }
 
+// AutoexecScript is the script that recent builds of iPXE for UEFI fetch through the firmware, before they
+// take over the NIC. Without it, iPXE gives up after about 15 seconds, while a switch port that runs the
+// spanning tree protocol can drop traffic for 50 seconds after the NIC is reset.
+//
+// The variable tries shows that StartScript has run. A failure after that is not retried, because it is how
+// a machine is sent to its disk. The script exits with a failure so that the firmware tries its next boot entry.
+const AutoexecScript = `#!ipxe
+set attempts:int32 0
+:again
+autoboot ||
+isset ${tries} && goto over ||
+inc attempts
+iseq ${attempts} 5 && goto over ||
+echo muster: the booter was not reached, trying again
+sleep 5
+goto again
+:over
+exit 1
+`
+
 // StartScript returns the first-stage iPXE script, which differs between machines only
 // in the MAC address. The script requests the machine's boot script, passing the
 // firmware's identity values. It retries for about a minute and then reboots.

@@ -121,6 +121,16 @@ func decided(t testing.TB, kind api.ImageKind, mode Mode) (Decision, *api.BootRe
 
 func TestStartScript(t *testing.T) { golden(t, "start.ipxe", string(StartScript(site(), mac))) }
 
+// A machine that is sent to its disk would boot from the network again if the two scripts disagreed on the variable.
+func TestAutoexecScriptRetriesOnlyUntilTheStartScriptHasRun(t *testing.T) {
+	if !strings.Contains(AutoexecScript, "autoboot ||\nisset ${tries} && goto over ||\n") {
+		t.Errorf("the script does not check the variable tries after a failed boot:\n%s", AutoexecScript)
+	}
+	if start := string(StartScript(site(), mac)); !strings.Contains(start, "\nset tries:") {
+		t.Errorf("the start script does not set the variable tries:\n%s", start)
+	}
+}
+
 func TestNetworking(t *testing.T) {
 	d, r := decided(t, api.SmartOSImage, Node)
 	got, err := Networking(d, r)
