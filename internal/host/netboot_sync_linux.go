@@ -2,17 +2,23 @@ package host
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"time"
 
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 const (
 	booterTimeout  = 10 * time.Second
 	maxSSHKeysSize = 1 << 20
+	// forwardingWait covers a switch port that runs the spanning tree protocol. It has a carrier, but drops
+	// all traffic for up to 50 seconds after Linux has reset the NIC.
+	forwardingWait = time.Minute
 )
 
 // A booterReply is the booter's response to a request for the boot policy's SSH keys.
@@ -49,6 +55,24 @@ func askBooter(ctx context.Context, args agent.Args) (booterReply, error) {
 	return r, nil
 }
 
+// awaitBooter calls ask until the booter is reached, for up to forwardingWait. A machine that has booted
+// from its disks asks only once, because it must start without a booter.
+func awaitBooter(ctx context.Context, args agent.Args, ask func(context.Context, agent.Args) (booterReply, error)) (booterReply, error) {
+	deadline := time.Now().Add(forwardingWait)
+	for {
+		r, err := ask(ctx, args)
+		var socketErr *net.OpError
+		isUnreachable := errors.As(err, &socketErr) || errors.Is(err, context.DeadlineExceeded)
+		mayRetry := !args.Local && time.Now().Before(deadline)
+		if !isUnreachable || !mayRetry {
+			return r, err
+		}
+		if err := ctxtime.Sleep(ctx, time.Second); err != nil {
+			return booterReply{}, err
+		}
+	}
+}
+
 // bootClockStep returns how far to move this machine's clock, given its current reading and the
 // machine's uptime. It compares the clock with the booter's reply r.
 // If r is zero, it falls back to the time on the kernel command line, which is less exact because
@@ -69,7 +93,7 @@ func bootClockStep(now time.Time, uptime time.Duration, args agent.Args, r boote
 // if it cannot set the clock.
 func (e *env) syncWithBooter(ctx context.Context, args agent.Args) error {
 	m := e.linuxMachine()
-	r, err := askBooter(ctx, args)
+	r, err := awaitBooter(ctx, args, askBooter)
 	if err == nil {
 		err = m.SetSSHKeys(r.keys)
 	}

@@ -1,13 +1,18 @@
 package host
 
 import (
+	"context"
+	"errors"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
+	"syscall"
 	"testing"
 	"time"
 
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/testbed"
 )
 
 func TestBootClockStep(t *testing.T) {
@@ -57,5 +62,37 @@ func TestAskBooter(t *testing.T) {
 		if r, err := askBooter(t.Context(), agent.Args{Keys: url}); err == nil || r.keys != nil {
 			t.Errorf("%q: got %+v, %v", url, r, err)
 		}
+	}
+}
+
+func TestNetworkBootWaitsForItsSwitchPort(t *testing.T) {
+	noRoute := &net.OpError{Op: "dial", Err: syscall.EHOSTUNREACH}
+	refusal := errors.New("the booter returned 404 Not Found")
+	for _, c := range []struct {
+		name     string
+		local    bool
+		fault    error
+		lasts    time.Duration
+		wantErr  error
+		wantWait time.Duration
+	}{
+		{"the port forwards late", false, noRoute, 50 * time.Second, nil, 50 * time.Second},
+		{"requests time out at first", false, context.DeadlineExceeded, 50 * time.Second, nil, 50 * time.Second},
+		{"the booter is gone", false, noRoute, time.Hour, noRoute, time.Minute},
+		{"the booter refuses", false, refusal, time.Hour, refusal, 0},
+		{"boot from disk", true, noRoute, time.Hour, noRoute, 0},
+	} {
+		testbed.Synctest(t, func(t *testing.T) {
+			start := time.Now()
+			_, err := awaitBooter(t.Context(), agent.Args{Local: c.local}, func(context.Context, agent.Args) (booterReply, error) {
+				if time.Since(start) < c.lasts {
+					return booterReply{}, c.fault
+				}
+				return booterReply{}, nil
+			})
+			if waited := time.Since(start); !errors.Is(err, c.wantErr) || waited != c.wantWait {
+				t.Errorf("%s: got %v after %s, want %v after %s", c.name, err, waited, c.wantErr, c.wantWait)
+			}
+		})
 	}
 }
