@@ -552,6 +552,10 @@ func (c *diagnosis) diagnoseProgress() {
 			"The booter's broadcasts must reach the machine's port, and any relay must forward replies. "+
 				"Look for the OFFER on both sides.")
 		c.advise("Some firmware receives only broadcasts, although it does not ask for them.", c.quirkCommand("broadcast=true"))
+	case s.Via == boot.DHCP.String() && s.Stage == boot.Loader.String() && c.usesHTTPBoot():
+		c.setStuck("loader_unasked",
+			fmt.Sprintf("The machine accepted its address and was directed to load %s over HTTP, but never requested it.", s.Loader),
+			"Allow TCP port 80 on the booter. The screen shows the error.")
 	case s.Via == boot.DHCP.String() && s.Stage == boot.Loader.String():
 		c.setStuck("loader_unasked",
 			fmt.Sprintf("The machine accepted its address and was directed to load %s over TFTP, but never requested it.",

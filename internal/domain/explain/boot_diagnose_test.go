@@ -206,3 +206,22 @@ func TestFailedRequests(t *testing.T) {
 		}
 	}
 }
+
+func TestUnrequestedLoaderNamesTheFirmwaresProtocol(t *testing.T) {
+	for class, want := range map[string]struct{ summary, advice string }{
+		"PXEClient:Arch:00007:UNDI:003000":  {"over TFTP", "UDP port 69"},
+		"HTTPClient:Arch:00016:UNDI:003000": {"over HTTP", "TCP port 80"},
+	} {
+		p := &dhcp.Packet{Op: dhcp.BootRequest, XID: 7}
+		p.SetMAC(dhcp.MAC{0x52, 0x54, 0, 0x77, 0, 1})
+		p.Set(dhcp.OptMessageType, []byte{byte(dhcp.Request)})
+		p.Set(dhcp.OptClassID, []byte(class))
+		lease := step(100, "DHCP", "REQUEST", "loader", "")
+		lease.Packet = p.Append(nil)
+		x := Boot(Evidence{Now: noon, Record: api.BootRecord{MAC: "52:54:00:77:00:01", State: api.Enrolling},
+			Traces: []api.BootTrace{{Booter: "b1", Steps: []api.BootStep{lease}}}})
+		if !strings.Contains(x.Summary, want.summary) || !strings.Contains(x.Advice[0].Text, want.advice) {
+			t.Errorf("%s: got %q and %v, want %q and %q", class, x.Summary, x.Advice, want.summary, want.advice)
+		}
+	}
+}

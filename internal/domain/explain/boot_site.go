@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -164,4 +165,9 @@ func parse4(s string) netip.Addr {
 		return a
 	}
 	return netip.Addr{}
+}
+
+// usesHTTPBoot reports whether the last DHCP message came from firmware that fetches its loader over HTTP.
+func (c *diagnosis) usesHTTPBoot() bool {
+	return c.result.Firmware != nil && strings.HasPrefix(c.result.Firmware.Class, dhcp.HTTPClass.String())
 }
