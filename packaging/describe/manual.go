@@ -48,9 +48,9 @@ func readHelp(program string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	// The page begins with a title, and a notice for contributors.
-	_, help, _ := strings.Cut(string(page), "Do not edit.\n\n")
-	return help, nil
+	// A title and a notice for contributors come before the first code block.
+	_, help, _ := strings.Cut(string(page), "\n\n```")
+	return "```" + help, nil
 }
 
 // toRoff converts text with Markdown's headings and code blocks. It keeps the line breaks, because help is already wrapped.
