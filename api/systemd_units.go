@@ -22,7 +22,7 @@ type Services struct {
 	Starting []string `json:"starting,omitempty"`
 	// Failed has the units of any type that have failed, or that systemd keeps restarting.
 	Failed []string `json:"failed,omitempty"`
-	// Installed has the services and templates that have a unit file, other than those that a socket or timer starts.
+	// Installed has the services, templates and mounts that have a unit file, other than those that a socket or timer starts.
 	Installed []string `json:"installed,omitempty"`
 	// Declared has the units that the node's current declaration says must be running.
 	Declared []string `json:"declared,omitempty"`
