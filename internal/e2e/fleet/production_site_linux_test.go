@@ -105,7 +105,7 @@ func newProductionSite(t *testing.T) *productionSite {
 // buildPackages puts both Debian packages in /shared/dist.
 func (f *realFleet) buildPackages() {
 	bin := f.TempDir()
-	hosttest.Run(f.T, exec.Command("go", "build", "-ldflags=-s -w", "-o", bin+"/", "../../../cmd/..."), "CGO_ENABLED=0")
+	buildPrograms(f.T, "../../..", "0.0.1", bin)
 	hosttest.Run(f.T, exec.Command("../../../scripts/package", "0.0.1"), "BIN="+bin, "DIST="+f.shared+"/dist", "PACKAGERS=deb")
 }
 
