@@ -1,0 +1,125 @@
+package systemd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// runJob runs one systemd job on a unit and waits for the result. The argument verb is "start", "stop",
+// "restart" or "reload", and busMethod is the matching method of s.bus. After any job but a stop, runJob
+// returns an error unless the unit is running.
+func (s *Driver) runJob(name, verb string, busMethod func(context.Context, string, string, chan<- string) (int, error)) error {
+	ctx, cancel := context.WithTimeout(context.Background(), jobTimeout)
+	defer cancel()
+	if verb == "start" || verb == "restart" {
+		// Reset the unit's count of failures. They count toward its start limit, so systemd could otherwise
+		// refuse to start even a corrected unit. The reset fails if the unit is not loaded, but such a unit
+		// has no count.
+		_ = s.bus.ResetFailedUnitContext(ctx, name)
+	}
+	ended := make(chan string, 1)
+	if _, err := busMethod(ctx, name, "replace", ended); err != nil {
+		return fmt.Errorf("systemd cannot %s %s: %w", verb, name, err)
+	}
+	result := ""
+	select {
+	case result = <-ended:
+	case <-ctx.Done():
+		return fmt.Errorf("%s: the %s job did not finish within %v; see systemctl list-jobs", name, verb, jobTimeout)
+	}
+	if verb == "stop" && result == "done" {
+		return nil
+	}
+	u, err := s.awaitSettled(name, result)
+	switch {
+	case err != nil:
+		return err
+	case u == nil:
+		return fmt.Errorf("%s disappeared after its %s", name, verb)
+	case result == "done" && u.isRunning():
+		return nil
+	}
+	return u.jobError(name, verb, result)
+}
+
+// awaitSettled returns the state of a unit after a job with the given result, or nil if the unit is gone.
+// A service of type simple, exec or idle does not tell systemd when it is ready, so awaitSettled first
+// watches such a unit for startWatchTime, or until the unit stops running.
+func (s *Driver) awaitSettled(name, result string) (u *unit, err error) {
+	for until := time.Now().Add(startWatchTime); ; time.Sleep(startWatchTime / 10) {
+		u, err = s.readUnit(name)
+		if err != nil {
+			return nil, err
+		}
+		isUp := result == "done" && u != nil && u.isRunning()
+		if !isUp || time.Now().After(until) {
+			return u, nil
+		}
+		if !slices.Contains([]string{"simple", "exec", "idle"}, u.serviceType) {
+			return u, nil // the service has signaled readiness itself
+		}
+	}
+}
+
+// resultReasons explains systemd's service results.
+var resultReasons = map[string]string{
+	"exit-code":       "its program failed",
+	"signal":          "its program was killed by a signal",
+	"core-dump":       "its program crashed",
+	"timeout":         "it timed out",
+	"watchdog":        "it stopped answering its watchdog",
+	"oom-kill":        "the machine ran out of memory",
+	"start-limit-hit": "it failed too often in a short time",
+	"resources":       "systemd could not set up its resources",
+	"protocol":        "it did not signal readiness",
+	"condition":       "a condition in its unit file is not met",
+}
+
+// failure explains why a unit stopped running.
+func (u *unit) failure() string {
+	reason := cmp.Or(resultReasons[u.result], "its program exited")
+	switch {
+	case u.lostDaemon:
+		return lostDaemonReason
+	case u.exitCode == exitedCode && u.exitStatus != 0:
+		return fmt.Sprintf("%s (exit status %d)", reason, u.exitStatus)
+	case u.exitCode > exitedCode:
+		return fmt.Sprintf("%s (signal %d, %s)", reason, u.exitStatus, unix.SignalName(unix.Signal(u.exitStatus)))
+	}
+	return reason
+}
+
+// jobError explains why a unit is not in the expected state after a job. verb names the job, such as
+// "start", and result is what systemd has reported for the job.
+func (u *unit) jobError(name, verb, result string) error {
+	b := &strings.Builder{}
+	fmt.Fprintf(b, "%s: the %s", name, verb)
+	switch {
+	case result == "dependency":
+		b.WriteString(" failed because a unit that it needs did not start")
+	case result == "skipped":
+		b.WriteString(" was skipped: a condition in its unit file is not met")
+	case result == "done" && u.active == "inactive" && u.unmet != "":
+		fmt.Fprintf(b, " was skipped because %s is not met on this machine", u.unmet)
+	case result == "done" && u.active == "inactive" && u.serviceType == "oneshot":
+		b.WriteString(" succeeded, but the unit never stays running (Type=oneshot without RemainAfterExit); declare \"running\": false, or declare its timer")
+	case result == "done" && u.active == "inactive":
+		b.WriteString(" succeeded, but then its program exited")
+	case result == "canceled":
+		b.WriteString(" was canceled by another process")
+	default:
+		b.WriteString(" failed")
+		if !u.isRunning() {
+			b.WriteString(": " + u.failure())
+		}
+	}
+	fmt.Fprintf(b, "; the unit is now %s (%s). See journalctl -u %s", u.active, u.sub, name)
+	return errors.New(b.String())
+}
