@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"database/sql"
 	"errors"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -25,6 +26,7 @@ import (
 	"muster.internal/internal/control/blob/blobtest"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/db/dbtest"
+	"muster.internal/internal/control/pki"
 	"muster.internal/internal/image"
 	"muster.internal/internal/sys/diskspace"
 	"muster.internal/internal/testbed"
@@ -176,6 +178,22 @@ func TestBackupPrunesBeforeItWrites(t *testing.T) {
 	wantRun(t, 1, "negative", append(args, "--keep=-1h", name("03"))...)
 	wantRun(t, 1, "use the same --dir", "backup", "--dir", t.TempDir(), "--recipient", recipient, name("03"))
 	wantRun(t, 0, "Deleted the expired archive muster-2020-01-01", append(args, name("03"))...)
+}
+
+func TestInstallationsShareBackupDirectory(t *testing.T) {
+	t.Parallel()
+	production, staging, work := newStateDir(t), newStateDir(t), t.TempDir()
+	recipient, identity := newBackupKey(t)
+	name := func(day int) string { return filepath.Join(work, fmt.Sprintf("muster-2020-01-%02d-000000.age", day)) }
+	for day, dir := range []string{production, staging, staging, staging} {
+		wantRun(t, 0, "Wrote", "backup", "--dir", dir, "--recipient", recipient, "--keep=0s", name(day))
+	}
+	if _, err := os.Stat(name(1)); err == nil {
+		t.Error("staging kept its expired archive")
+	}
+	cas, err := pki.ReadDirectory(filepath.Join(production, "tls"))
+	check(t, err)
+	wantRun(t, 0, cas[0].Fingerprint(), "restore", "--dir", t.TempDir(), "--identity", identity, name(0))
 }
 
 // The backup leaves an older database as it is, and the restore migrates it.

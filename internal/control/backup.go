@@ -21,6 +21,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/images"
 	"muster.internal/internal/control/keys"
+	"muster.internal/internal/control/pki"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/statedir"
 	"muster.internal/internal/sys/diskspace"
@@ -77,6 +78,7 @@ type backupJob struct {
 	BackupSummary
 	cfg              Config
 	recipients       []age.Recipient
+	origin           string // see describeOrigin
 	storage          *blob.Storage
 	hasCurrentSchema bool                   // the database has all migrations that this program knows
 	used             []string               // the digests that images and packages refer to
@@ -105,11 +107,14 @@ func (b *backupJob) run(ctx context.Context, file string, keep time.Duration) (e
 	if db.IsMissingFile(b.cfg.storeURL()) {
 		return db.ErrNoDatabase
 	}
-	if b.Pruned, err = backup.Prune(file, time.Now().Add(-keep)); err != nil {
+	if b.origin, err = describeOrigin(b.cfg.Dir); err != nil {
+		return err
+	}
+	if b.Pruned, err = backup.Prune(file, b.origin, time.Now().Add(-keep)); err != nil {
 		b.Warnings = append(b.Warnings, "old archives were not deleted: "+err.Error())
 	}
 	for range maxBackupAttempts {
-		b.Bytes, err = backup.WriteFile(file, func(out io.Writer) (bool, error) {
+		b.Bytes, err = backup.WriteFile(file, b.origin, func(out io.Writer) (bool, error) {
 			err := b.write(ctx, out)
 			if err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return false, err
@@ -127,6 +132,21 @@ func (b *backupJob) run(ctx context.Context, file string, keep time.Duration) (e
 		}
 	}
 	return err
+}
+
+// describeOrigin returns a text that tells this installation's archives from those of others. It includes
+// the host's name, because a copy of an installation has the same CA. It does not open the database,
+// which can fail on a full disk.
+func describeOrigin(dir string) (string, error) {
+	host, err := os.Hostname()
+	if err != nil {
+		return "", err
+	}
+	cas, _ := pki.ReadDirectory(filepath.Join(dir, "tls")) // a damaged copy of the CA must not prevent a backup
+	if len(cas) == 0 {
+		return "host " + host, nil
+	}
+	return fmt.Sprintf("host %s, CA sha256:%s", host, cas[len(cas)-1].Fingerprint()), nil
 }
 
 // maxBackupAttempts limits how often a backup starts over. Removing an image or a package deletes its
@@ -182,7 +202,7 @@ func (b *backupJob) describe(ctx context.Context, e *db.Export) (err error) {
 	if b.hasCurrentSchema, err = db.CheckMigrations(e.Migrations); err != nil {
 		return err
 	}
-	b.Manifest = backup.Manifest{Version: api.Build, CreatedAt: time.Now().UTC().Truncate(time.Second), Migrations: e.Migrations}
+	b.Manifest = backup.Manifest{Version: api.Build, CreatedAt: time.Now().UTC().Truncate(time.Second), Migrations: e.Migrations, Origin: b.origin}
 	if _, err := e.Get(db.HeadSeqQuery, nil, &b.Seq); err != nil {
 		return err
 	}

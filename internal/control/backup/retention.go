@@ -26,17 +26,47 @@ var (
 	partialName = regexp.MustCompile(`^\.(.+)\.partial-\w+$`)
 )
 
-// checksumsName is the file that has the size and SHA-256 hash of each complete, dated archive of its
-// directory, oldest first. Pruning cannot decrypt the archives, so it has no other way to tell a good
-// archive from a damaged one.
-const checksumsName = ".muster-checksums"
+// incomplete is recorded in place of the SHA-256 hash of an archive that lacks blobs.
+const incomplete = "incomplete"
+
+// recordsFile returns the file in dir that has the name and hash of each dated archive of owner. Pruning
+// cannot decrypt the archives, so it has no other way to tell a good archive from a damaged one, or from
+// that of another installation.
+func recordsFile(dir, owner string) string {
+	sum := sha256.Sum256([]byte(owner))
+	return filepath.Join(dir, fmt.Sprintf(".muster-archives-%x", sum[:8]))
+}
+
+// readRecords returns the hashes in file, by the name of the archive.
+func readRecords(file string) (map[string]string, error) {
+	text, err := os.ReadFile(file)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	hashes := map[string]string{}
+	for line := range strings.Lines(string(text)) {
+		name, hash, _ := strings.Cut(strings.TrimSpace(line), " ")
+		hashes[name] = hash
+	}
+	return hashes, nil
+}
+
+// addRecord adds a line to file. It replaces the file instead of appending to it, because the file may
+// belong to another user and so not be writable.
+func addRecord(file, name, hash string) error {
+	text, err := os.ReadFile(file)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return atomicfile.Replace(file, fmt.Appendf(text, "%s %s\n", name, hash), 0o644)
+}
 
 // Prune frees space before a backup archive is written to the path file. It deletes the temporary
 // files that interrupted backups left in the same directory. If the new archive's name contains a date
-// (see datedName), Prune also deletes the archives with such names that were last modified before the
-// time expiry. It always keeps the newest archive, and also the newest archive that is complete and
-// undamaged. It returns the names of the deleted archives.
-func Prune(file string, expiry time.Time) (deleted []string, err error) {
+// (see datedName), Prune also deletes the archives with such names that WriteFile wrote for the same owner,
+// and that were last modified before the time expiry. It always keeps the owner's newest archive, and also the
+// newest one that is complete and undamaged. It returns the names of the deleted archives.
+func Prune(file, owner string, expiry time.Time) (deleted []string, err error) {
 	dir, name := filepath.Dir(file), filepath.Base(file)
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -63,8 +93,8 @@ func Prune(file string, expiry time.Time) (deleted []string, err error) {
 			errs = append(errs, removeAbandoned(filepath.Join(dir, info.Name())))
 		}
 	}
-	if datedName.MatchString(name) && len(archives) > 1 {
-		deleted, err = removeExpired(dir, archives, expiry)
+	if datedName.MatchString(name) {
+		deleted, err = removeExpired(dir, owner, archives, expiry)
 	}
 	return deleted, errors.Join(append(errs, err)...)
 }
@@ -84,15 +114,32 @@ func removeAbandoned(path string) error {
 
 func tryLock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) }
 
-// removeExpired deletes the archives that were last modified before expiry, except the newest archive
-// and the newest good archive. archives is sorted oldest first, and must not be empty.
-func removeExpired(dir string, archives []fs.FileInfo, expiry time.Time) (deleted []string, err error) {
-	allButNewest := slices.Clone(archives[:len(archives)-1])
+// removeExpired deletes the owner's archives that were last modified before expiry, except its newest archive
+// and its newest good archive. Its error names an expired archive of another owner. archives is sorted oldest first.
+func removeExpired(dir, owner string, archives []fs.FileInfo, expiry time.Time) (deleted []string, err error) {
+	hashes, err := readRecords(recordsFile(dir, owner))
+	if err != nil {
+		return nil, err
+	}
+	var own []fs.FileInfo
+	var errForeign error
+	for _, a := range archives {
+		if hashes[a.Name()] != "" {
+			own = append(own, a)
+		} else if a.ModTime().Before(expiry) {
+			errForeign = fmt.Errorf("%s, and possibly others, may belong to another installation, because no backup with this host name and CA "+
+				"recorded it; delete it when nobody needs it, and give each installation its own directory", a.Name())
+		}
+	}
+	if len(own) == 0 {
+		return nil, errForeign
+	}
+	allButNewest := slices.Clone(own[:len(own)-1])
 	expired := slices.DeleteFunc(allButNewest, func(a fs.FileInfo) bool { return !a.ModTime().Before(expiry) })
 	if len(expired) == 0 {
-		return nil, nil
+		return nil, errForeign
 	}
-	good, err := findNewestGood(dir, archives)
+	good, err := findNewestGood(dir, own, hashes)
 	if err != nil {
 		return nil, err
 	}
@@ -105,31 +152,18 @@ func removeExpired(dir string, archives []fs.FileInfo, expiry time.Time) (delete
 		}
 		deleted = append(deleted, a.Name())
 	}
-	return deleted, nil
+	return deleted, errForeign
 }
 
-// findNewestGood returns the name of the newest archive that is complete and undamaged. It goes
-// through the recorded checksums, newest first, until one matches an archive's size and content.
-func findNewestGood(dir string, archives []fs.FileInfo) (string, error) {
-	text, err := os.ReadFile(filepath.Join(dir, checksumsName))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return "", err
-	}
-	hashes := map[string]string{} // by archive name, so that no archive is read twice
-	for _, line := range slices.Backward(strings.Split(string(text), "\n")) {
-		size, hash, _ := strings.Cut(line, " ")
-		for _, a := range slices.Backward(archives) {
-			if fmt.Sprint(a.Size()) != size {
-				continue
-			}
-			if hashes[a.Name()] == "" {
-				if hashes[a.Name()], err = hashFile(filepath.Join(dir, a.Name())); err != nil {
-					return "", err
-				}
-			}
-			if hashes[a.Name()] == hash {
-				return a.Name(), nil
-			}
+// findNewestGood returns the name of the newest archive whose content has the recorded hash.
+func findNewestGood(dir string, archives []fs.FileInfo, hashes map[string]string) (string, error) {
+	for _, a := range slices.Backward(archives) {
+		hash, err := hashFile(filepath.Join(dir, a.Name()))
+		if err != nil {
+			return "", err
+		}
+		if hash == hashes[a.Name()] {
+			return a.Name(), nil
 		}
 	}
 	return "", errors.New("none of them is known to be complete and undamaged")
@@ -151,8 +185,8 @@ func hashFile(path string) (string, error) {
 // fails rather than fill the disk beyond the free space that package diskspace reserves.
 //
 // write reports whether the archive is complete. Only a complete archive gets a recorded checksum,
-// which lets Prune delete the older archives.
-func WriteFile(file string, write func(io.Writer) (complete bool, err error)) (int64, error) {
+// which lets Prune delete the owner's older archives. owner is any text that identifies the installation.
+func WriteFile(file, owner string, write func(io.Writer) (complete bool, err error)) (int64, error) {
 	dir, name := filepath.Dir(file), filepath.Base(file)
 	out, err := os.CreateTemp(dir, "."+name+".partial-")
 	if err != nil {
@@ -161,7 +195,7 @@ func WriteFile(file string, write func(io.Writer) (complete bool, err error)) (i
 	defer os.Remove(out.Name())
 	defer out.Close()
 	// The lock keeps a concurrent Prune from deleting the file. If the file system has no locks, the
-	// worst outcome is that the rename below fails.
+	// worst outcome is that publish fails.
 	_ = tryLock(out)
 	sum := sha256.New()
 	complete, err := write(io.MultiWriter(diskspace.Writer(dir, out), sum))
@@ -175,24 +209,29 @@ func WriteFile(file string, write func(io.Writer) (complete bool, err error)) (i
 	if err := out.Sync(); err != nil {
 		return 0, err
 	}
-	if complete && datedName.MatchString(name) {
-		if err := recordChecksum(dir, size, sum.Sum(nil)); err != nil {
+	if err := publish(out.Name(), file); err != nil {
+		return 0, err
+	}
+	if datedName.MatchString(name) {
+		hash := incomplete
+		if complete {
+			hash = fmt.Sprintf("%x", sum.Sum(nil))
+		}
+		if err := addRecord(recordsFile(dir, owner), name, hash); err != nil {
 			return 0, err
 		}
-	}
-	if err := os.Rename(out.Name(), file); err != nil {
-		return 0, err
 	}
 	return size, atomicfile.SyncDir(dir)
 }
 
-// recordChecksum adds a line to the checksums file in dir. It replaces the file instead of appending
-// to it, because the file may belong to another user and so not be writable.
-func recordChecksum(dir string, size int64, hash []byte) error {
-	path := filepath.Join(dir, checksumsName)
-	text, err := os.ReadFile(path)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
+// publish gives a finished archive its name. It does not replace a file, because the timers of two
+// installations can choose the same name by starting in the same second.
+func publish(partial, file string) error {
+	if os.Link(partial, file) == nil {
+		return nil
 	}
-	return atomicfile.Replace(path, fmt.Appendf(text, "%d %x\n", size, hash), 0o644)
+	if _, err := os.Lstat(file); err == nil {
+		return errors.New("another backup has taken this name meanwhile; try again, and give each installation its own directory")
+	}
+	return os.Rename(partial, file) // the file system has no hard links
 }

@@ -46,7 +46,7 @@ func TestPrune(t *testing.T) {
 			var want []string
 			for day, kind := range c.archives {
 				file := filepath.Join(dir, nameOfDay(day))
-				_, err := WriteFile(file, func(w io.Writer) (bool, error) {
+				_, err := WriteFile(file, "site", func(w io.Writer) (bool, error) {
 					_, err := fmt.Fprint(w, day)
 					return kind != 'i', err
 				})
@@ -63,7 +63,7 @@ func TestPrune(t *testing.T) {
 					kept = append(kept, nameOfDay(day))
 				}
 			}
-			deleted, err := Prune(filepath.Join(dir, c.next), expiry)
+			deleted, err := Prune(filepath.Join(dir, c.next), "site", expiry)
 			if !slices.Equal(deleted, want) || (err != nil) != (name == "none is good") {
 				t.Errorf("deleted %v, want %v: %v", deleted, want, err)
 			}
@@ -76,10 +76,48 @@ func TestPrune(t *testing.T) {
 	}
 }
 
+func writeText(file, owner string) error {
+	_, err := WriteFile(file, owner, func(w io.Writer) (bool, error) {
+		_, err := io.WriteString(w, owner)
+		return true, err
+	})
+	return err
+}
+
+func TestPruneLeavesArchivesOfOthers(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, nameOfDay(0)), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for i, owner := range []string{"production", "staging", "staging", "production", "production"} {
+		if err := writeText(filepath.Join(dir, nameOfDay(i+1)), owner); err != nil {
+			t.Fatal(err)
+		}
+	}
+	deleted, err := Prune(filepath.Join(dir, nameOfDay(9)), "staging", time.Now().Add(time.Hour))
+	if want := []string{nameOfDay(2)}; !slices.Equal(deleted, want) {
+		t.Errorf("deleted %v, want %v", deleted, want)
+	}
+	if err == nil {
+		t.Error("the expired archives that stay were not reported")
+	}
+}
+
+func TestSimultaneousBackupIsNotReplaced(t *testing.T) {
+	file := filepath.Join(t.TempDir(), nameOfDay(1))
+	_, err := WriteFile(file, "staging", func(io.Writer) (bool, error) { return true, writeText(file, "production") })
+	if err == nil {
+		t.Error("both backups succeeded")
+	}
+	if content, _ := os.ReadFile(file); string(content) != "production" {
+		t.Errorf("the archive holds %q", content)
+	}
+}
+
 func TestPruneLeavesRunningBackup(t *testing.T) {
 	dir := t.TempDir()
-	if _, err := WriteFile(filepath.Join(dir, nameOfDay(1)), func(io.Writer) (bool, error) {
-		_, err := Prune(filepath.Join(dir, nameOfDay(2)), time.Now())
+	if _, err := WriteFile(filepath.Join(dir, nameOfDay(1)), "site", func(io.Writer) (bool, error) {
+		_, err := Prune(filepath.Join(dir, nameOfDay(2)), "site", time.Now())
 		return true, err
 	}); err != nil {
 		t.Error(err)
@@ -89,7 +127,7 @@ func TestPruneLeavesRunningBackup(t *testing.T) {
 func TestBackupLeavesTheReserve(t *testing.T) {
 	dir := t.TempDir()
 	defer diskspace.SimulateForTest(dir, func() diskspace.Usage { return diskspace.Usage{Size: 48 << 20, Free: 8 << 20} })()
-	_, err := WriteFile(filepath.Join(dir, nameOfDay(1)), func(w io.Writer) (bool, error) {
+	_, err := WriteFile(filepath.Join(dir, nameOfDay(1)), "site", func(w io.Writer) (bool, error) {
 		_, err := io.WriteString(w, "x")
 		return true, err
 	})
