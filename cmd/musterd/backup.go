@@ -78,7 +78,9 @@ func newRestoreCommand(cfg *control.Config, stdout, stderr io.Writer) *cobra.Com
 			}
 			_, err = fmt.Fprintf(stdout, "Restored the backup of %s: %s.\n"+
 				"If this was a test, delete the copy and do not start it: it would call the real fleet's webhooks.\n"+
-				"Otherwise start musterd, and review the differences with \"muster admin recovery show\".\n",
+				"Otherwise start musterd, and review the differences with \"muster admin recovery show\".\n"+
+				"If the CA was retired after this backup, it is trusted again, and machines will reject it. In that case follow\n"+
+				"\"Restore an archive from before a key rotation\" in docs/how-to/back-up-and-restore.md.\n",
 				s.CreatedAt.Format(time.RFC3339), describeContents(s))
 			return err
 		})}

@@ -196,6 +196,15 @@ func TestInstallationsShareBackupDirectory(t *testing.T) {
 	wantRun(t, 0, cas[0].Fingerprint(), "restore", "--dir", t.TempDir(), "--identity", identity, name(0))
 }
 
+// Without the old history, musterd cannot know whether the archive's CA was retired.
+func TestRestoreWarnsOfRetiredCA(t *testing.T) {
+	t.Parallel()
+	recipient, identity := newBackupKey(t)
+	archive := filepath.Join(t.TempDir(), "archive")
+	wantRun(t, 0, "Wrote", "backup", "--dir", newStateDir(t), "--recipient", recipient, archive)
+	wantRun(t, 0, "If the CA was retired", "restore", "--dir", t.TempDir(), "--identity", identity, archive)
+}
+
 // The backup leaves an older database as it is, and the restore migrates it.
 func TestRestoreMigratesOlderSchema(t *testing.T) {
 	source, older := newOlderStateDir(t)
