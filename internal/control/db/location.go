@@ -179,13 +179,16 @@ func parsePostgres(text string) (*pgxpool.Config, error) {
 	return config, nil
 }
 
-// hideRejectedSetting replaces an error in which the server rejects a setting of the connection
+// explainConnectError replaces an error in which the server rejects a setting of the connection
 // string, because that error quotes the setting. pgx sends every unknown keyword as a setting, and
-// such a keyword may be the second half of an unquoted password.
-func hideRejectedSetting(err error) error {
+// such a keyword may be the second half of an unquoted password. It adds a hint to a refused password.
+func explainConnectError(err error) error {
 	var e *pgconn.PgError
 	if !errors.As(err, &e) {
 		return err
+	}
+	if e.Code == "28P01" { // invalid password, perhaps because the parser took a part of it for an escape
+		return fmt.Errorf(`%w; check the password, and write a %% in it as %%25 in a URI, or a \ as \\ in the keyword form`, err)
 	}
 	// The codes mean undefined object, invalid name, syntax error and invalid parameter value.
 	rejectedByServer := slices.Contains([]string{"42704", "42602", "42601", "22023"}, e.Code)

@@ -1,9 +1,12 @@
 package db
 
 import (
+	"errors"
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 func TestParseLocation(t *testing.T) {
@@ -28,6 +31,14 @@ func TestParseLocation(t *testing.T) {
 		if at, err := ParseLocation(text); err != nil || at.Engine()+" "+at.String() != want {
 			t.Errorf("%q: got %s %s, %v; want %s", text, at.Engine(), at, err, want)
 		}
+	}
+}
+
+func TestRefusedPasswordExplainsEscapes(t *testing.T) {
+	refusal := &pgconn.PgError{Code: "28P01"}
+	err := explainConnectError(refusal)
+	if !errors.Is(err, refusal) || !strings.Contains(err.Error(), "%25") {
+		t.Errorf("got %v", err)
 	}
 }
 

@@ -75,7 +75,7 @@ func Prepare(ctx context.Context, adminURL, database, machine, password, verifie
 		primary = c.PgConn().Conn().RemoteAddr().String()
 		return createDatabase(ctx, c, database)
 	}); err != nil {
-		return "", fmt.Errorf("cannot create the database %s: %w", database, hideRejectedSetting(err))
+		return "", fmt.Errorf("cannot create the database %s: %w", database, explainConnectError(err))
 	}
 	// Try the primary first: pgx gives up at a standby that does not have the database or the login
 	// yet.

@@ -26,7 +26,7 @@ func checkOwnSessions(ctx context.Context, config *pgconn.Config) error {
 	delete(config.RuntimeParams, "application_name")
 	first, err := pgconn.ConnectConfig(ctx, config)
 	if err != nil {
-		return hideRejectedSetting(err)
+		return explainConnectError(err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
