@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -41,7 +42,7 @@ func TestSiteSoakForReal(t *testing.T) {
 	s.runFor(quarter, withKills)
 
 	s.stopInterfering()
-	s.awaitCleanStatus()
+	s.waitUntil("the status is clean", func() bool { return s.attend() && len(s.openRollouts()) == 0 })
 	s.database.awaitRoles()
 	stopProbe()
 	rows.finish(t)
@@ -65,6 +66,8 @@ type siteSoak struct {
 	release  int        // the latest of any module or package
 	accepted map[string]int
 	usage    []map[string]int
+	// firstSeen says since when the status has named each command.
+	firstSeen map[string]time.Time
 }
 
 // A soakStep starts an operation or a fault, and does not wait for its end. It reports whether muster accepted it.
@@ -108,7 +111,8 @@ func (s *siteSoak) build() {
 		h := s.addServer("muster-host_*.deb")
 		h.sh(`rm -f /etc/apt/sources.list.d/*; echo 'deb [trusted=yes] copy:/shared/fixes ./' >/etc/apt/sources.list
 			echo 'APT::Sandbox::User "root";' >/etc/apt/apt.conf.d/sandbox
-			printf '[Service]\nType=oneshot\nExecStart=true\n' >/etc/systemd/system/moved.service; dpkg -i /shared/fixes/demo.deb`)
+			printf '[Service]\nType=oneshot\nExecStart=true\n' >/etc/systemd/system/moved.service; dpkg -i /shared/fixes/demo.deb
+			systemctl enable demo`)
 		s.enrollNode(h)
 	}
 	s.steady, s.others = s.nodes[0], s.nodes[1:]
@@ -143,6 +147,7 @@ func (s *siteSoak) runFor(d time.Duration, steps []soakStep) {
 		}
 		s.observeFor(time.Duration(1+s.rand.IntN(45)) * time.Second)
 		s.usage = append(s.usage, s.measureUsage())
+		s.attend()
 	}
 }
 
@@ -249,28 +254,38 @@ func (s *siteSoak) openRollouts() []api.Rollout {
 // selfHealingTime is how long an item of the status may stay before the operator runs its command.
 const selfHealingTime = 5 * time.Minute
 
-// awaitCleanStatus waits until no rollout is open, and only updates need attention. It runs the command
-// of each item that stays, once.
-func (s *siteSoak) awaitCleanStatus() {
-	firstSeen, ran := map[string]time.Time{}, map[string]bool{}
-	s.waitUntil("the status is clean", func() bool {
-		status, err := s.Admin.FleetStatus(s.Context(), api.StatusFilter{})
-		if err != nil {
-			return false
+// namedCommand matches a message that ends with the command which resolves it.
+var namedCommand = regexp.MustCompile(`run (muster [^;"]+)$`)
+
+// attend does what an operator does: it runs the command of each item that has stayed in the status.
+// It reports whether at most pending updates need attention.
+func (s *siteSoak) attend() (isClean bool) {
+	status, err := s.Admin.FleetStatus(s.Context(), api.StatusFilter{})
+	if err != nil {
+		return false
+	}
+	firstSeen := map[string]time.Time{}
+	for _, item := range status.Attention {
+		if item.Kind == api.AttentionSecurityUpdates {
+			continue
 		}
-		items := slices.DeleteFunc(status.Attention, func(item api.AttentionItem) bool { return item.Kind == api.AttentionSecurityUpdates })
-		for _, item := range items {
-			if _, seen := firstSeen[item.Command]; !seen {
-				s.Logf("the status says: %s: %s", item.Subject, item.Message)
-				firstSeen[item.Command] = time.Now()
-			}
-			if !ran[item.Command] && time.Since(firstSeen[item.Command]) > selfHealingTime {
-				s.request(item.Command)
-				ran[item.Command] = true
-			}
+		command := item.Command
+		if named := namedCommand.FindStringSubmatch(item.Message); named != nil {
+			command = named[1]
 		}
-		return len(items) == 0 && len(s.openRollouts()) == 0
-	})
+		since, isKnown := s.firstSeen[command]
+		if !isKnown {
+			s.Logf("the status says: %s: %s", item.Subject, item.Message)
+			since = time.Now()
+		}
+		if time.Since(since) > selfHealingTime {
+			s.request(command)
+			since = time.Now()
+		}
+		firstSeen[command] = since
+	}
+	s.firstSeen = firstSeen
+	return len(firstSeen) == 0
 }
 
 // usageScript prints the private memory in KiB, the threads and the open files of the unit $1.
