@@ -18,6 +18,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/client"
@@ -34,6 +36,9 @@ const (
 	candidateFile  = "candidate.json"   // agent.Candidate, while a new agent version has not reached the control plane
 	rolledBackFile = "rolled-back.json" // agent.RolledBack for the last rollback
 )
+
+// runnableProvenFile is the copy of provenFile beside the installed program; see keepRunnable.
+const runnableProvenFile = ".muster-host.proven"
 
 // installedProgram is where packages install the agent.
 const installedProgram = "/usr/bin/muster-host"
@@ -303,7 +308,46 @@ func saveProven(dir string) error {
 			return err
 		}
 	}
-	return credential.Drop(filepath.Join(dir, candidateFile))
+	if err := credential.Drop(filepath.Join(dir, candidateFile)); err != nil {
+		return err
+	}
+	program, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	return keepRunnable(file, program)
+}
+
+// keepRunnable ensures that systemd can run the saved agent in file, without which no update is rolled back.
+// Hardened machines mount /var with noexec. There, file becomes a link to a copy beside the installed program.
+func keepRunnable(file, program string) error {
+	if unix.Access(file, unix.X_OK) == nil {
+		return nil
+	}
+	target := filepath.Join(filepath.Dir(program), runnableProvenFile)
+	if err := copyProgram(file, target, 0o700); err != nil {
+		return fmt.Errorf("%s cannot be run, as on a file system that is mounted with noexec, and copying it failed: %w", file, err)
+	}
+	link := file + ".link"
+	if err := credential.Drop(link); err != nil {
+		return err
+	}
+	if err := os.Symlink(target, link); err != nil {
+		return err
+	}
+	return os.Rename(link, file)
+}
+
+// dropProven deletes the saved agent, including the copy that keepRunnable may have made.
+func dropProven(dir string) error {
+	file := filepath.Join(dir, provenFile)
+	target, _ := os.Readlink(file) // fails unless keepRunnable has made a link
+	if filepath.Base(target) == runnableProvenFile {
+		if err := credential.Drop(target); err != nil {
+			return err
+		}
+	}
+	return credential.Drop(file)
 }
 
 // copyProgram atomically replaces the file dst with a copy of the executable src. It streams the content,

@@ -2,6 +2,7 @@ package host
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -9,6 +10,7 @@ import (
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/sys/atomicfile"
 )
 
 // A failing version is replaced by the proven one, however often it is reinstalled and
@@ -158,5 +160,40 @@ func TestRollbackTooLate(t *testing.T) {
 	}
 	if _, err := os.Lstat(filepath.Join(b.state, rolledBackFile)); err == nil {
 		t.Error("a rollback was recorded")
+	}
+}
+
+// A file without the permission to execute stands in for one on a file system that is mounted with noexec.
+func TestSavedAgentCanRun(t *testing.T) {
+	state, bin := t.TempDir(), t.TempDir()
+	file := filepath.Join(state, provenFile)
+	for _, c := range []struct {
+		version string
+		mode    os.FileMode
+		copies  int
+	}{{"one", 0o700, 0}, {"two", 0o600, 1}, {"three", 0o600, 1}} {
+		if err := atomicfile.Replace(file, []byte(c.version), c.mode); err != nil {
+			t.Fatal(err)
+		}
+		if err := keepRunnable(file, filepath.Join(bin, "muster-host")); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := exec.LookPath(file); err != nil {
+			t.Errorf("version %s: %v", c.version, err)
+		}
+		if text, _ := os.ReadFile(file); string(text) != c.version {
+			t.Errorf("got version %q, want %q", text, c.version)
+		}
+		if copies, _ := os.ReadDir(bin); len(copies) != c.copies {
+			t.Errorf("version %s: got %v beside the program, want %d files", c.version, copies, c.copies)
+		}
+	}
+	if err := dropProven(state); err != nil {
+		t.Fatal(err)
+	}
+	for _, dir := range []string{state, bin} {
+		if left, _ := os.ReadDir(dir); len(left) > 0 {
+			t.Errorf("%v is left", left)
+		}
 	}
 }

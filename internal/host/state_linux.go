@@ -165,10 +165,8 @@ func writeMOTD(file string, r resource.Report) error {
 // has the credential therefore resumes the retirement.
 func deleteIdentity(dir string, d *state.Dir) error {
 	// The agent will not connect again, so it has no use for the files that roll back an update.
-	for _, file := range []string{candidateFile, provenFile} {
-		if err := credential.Drop(filepath.Join(dir, file)); err != nil {
-			return err
-		}
+	if err := errors.Join(credential.Drop(filepath.Join(dir, candidateFile)), dropProven(dir)); err != nil {
+		return err
 	}
 	if err := errors.Join(credential.Drop(filepath.Join(dir, overlayKeyFile)), credential.Drop(credentialFile(dir))); err != nil {
 		return err
