@@ -30,7 +30,7 @@ func TestInstallNamesStoppedServices(t *testing.T) {
 			}
 		}
 		fakeSystemctl := `systemctl() { case "$*" in ` + c.succeeds + ") ;; *) return 1 ;; esac; }\n"
-		local := strings.NewReplacer("/etc/muster", dir, "/run/systemd/system", dir, "systemd-sysusers", "true").Replace(string(script))
+		local := strings.NewReplacer("/etc/muster", dir, "/run/systemd/system", dir, "/var/lib", dir, "systemd-sysusers", "true").Replace(string(script))
 		out, err := exec.Command("sh", "-c", fakeSystemctl+local).CombinedOutput()
 		if err != nil {
 			t.Fatalf("%s: %v: %s", c.name, err, out)
@@ -39,6 +39,33 @@ func TestInstallNamesStoppedServices(t *testing.T) {
 		got := slices.Sorted(strings.FieldsSeq(units))
 		if want := slices.Sorted(strings.FieldsSeq(c.want)); !slices.Equal(got, want) {
 			t.Errorf("%s: got %q, want the units %q", c.name, out, want)
+		}
+	}
+}
+
+func TestNewAccountsTakeOverOldState(t *testing.T) {
+	script, err := os.ReadFile("muster.postinstall")
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	for _, name := range []string{"musterd", "muster-booter", "muster-booter-eno3", "muster-host"} {
+		if err := os.Mkdir(filepath.Join(dir, name), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	local := strings.NewReplacer("/var/lib/", "", "/run/systemd/system", "absent", "systemd-sysusers", "true").Replace(string(script))
+	const booters = "muster-booter: muster-booter/\nmuster-booter: muster-booter-eno3/\n"
+	for existing, want := range map[string]string{"*": "", "musterd": booters, "nobody": "musterd: musterd/\n" + booters} {
+		fakes := `chown() { echo "$2 $3"; }; id() { case $1 in ` + existing + ") ;; *) return 1 ;; esac; }\n"
+		c := exec.Command("sh", "-c", fakes+local)
+		c.Dir = dir
+		out, err := c.CombinedOutput()
+		if err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		if string(out) != want {
+			t.Errorf("with the accounts %s: got %q, want %q", existing, out, want)
 		}
 	}
 }
