@@ -1,6 +1,8 @@
 package packaging
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -66,6 +68,23 @@ func TestNewAccountsTakeOverOldState(t *testing.T) {
 		}
 		if string(out) != want {
 			t.Errorf("with the accounts %s: got %q, want %q", existing, out, want)
+		}
+	}
+}
+
+// "muster init" edits these files on every server. If a package changed them too, even in a comment, dpkg
+// would ask which version to keep: an unattended upgrade would fail, and a wrong answer would lose the settings.
+func TestShippedSettingsNeverChange(t *testing.T) {
+	for name, want := range map[string]string{
+		"muster-booter.env": "d9bc7109663471c8af9d97296b048f7685716259797466144bd513498ee03122",
+		"musterd.env":       "017538388aed7d3327be2271c40c69c39ce6face7c7b08f7f5aaf6993ca3ca22",
+	} {
+		content, err := os.ReadFile(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if fmt.Sprintf("%x", sha256.Sum256(content)) != want {
+			t.Errorf("%s differs from the released file; put defaults in the program or its unit, and explanations in a guide", name)
 		}
 	}
 }
