@@ -64,10 +64,16 @@ func makeDir(dir string, who identity) error {
 	if err != nil {
 		return err
 	}
-	if len(entries) > 0 || st.Sys().(*syscall.Stat_t).Uid != 0 {
-		return nil // never give away a directory that is already in use
+	owner := int(st.Sys().(*syscall.Stat_t).Uid)
+	if len(entries) == 0 && owner == 0 { // never give away a directory that is already in use
+		return os.Lchown(dir, who.uid, who.gid)
 	}
-	return os.Lchown(dir, who.uid, who.gid)
+	isPrivate := st.Mode().Perm()&0o077 == 0
+	if owner != who.uid && isPrivate {
+		return fmt.Errorf("%s cannot use %s, which belongs to the user with ID %d; if it is this booter's directory, run: chown -R %[1]s: %[2]s",
+			who.name, dir, owner)
+	}
+	return nil
 }
 
 // chown makes this user the owner of the named file in the directory root. It does nothing for the
