@@ -266,7 +266,7 @@ func (s *setup) runControl(ctx context.Context) error {
 		command = []string{"systemctl", "enable", "--now", "postgresql", "musterd"}
 	}
 	if err := execute(ctx, command[0], command[1:]...); err != nil {
-		return err
+		return withLog(ctx, err, "musterd") // only the log says why it failed, such as a database that refuses it
 	}
 	if !isRunning(ctx, "musterd") {
 		return notRunning(ctx, "musterd")
@@ -372,6 +372,14 @@ func execute(ctx context.Context, program string, args ...string) error {
 
 // notRunning returns the error for a unit that has stopped, with the last lines of its log.
 func notRunning(ctx context.Context, unit string) error {
+	return withLog(ctx, fmt.Errorf("%s does not stay running", unit), unit)
+}
+
+// withLog adds the last lines of a unit's log to err, if there are any.
+func withLog(ctx context.Context, err error, unit string) error {
 	log, _ := exec.CommandContext(ctx, "journalctl", "--quiet", "--output=cat", "--lines=8", "--unit", unit).Output()
-	return fmt.Errorf("%s does not stay running; its log ends with:\n%s", unit, strings.TrimSpace(string(log)))
+	if len(log) == 0 {
+		return err
+	}
+	return fmt.Errorf("%w\nthe log of %s ends with:\n%s", err, unit, strings.TrimSpace(string(log)))
 }
