@@ -160,6 +160,29 @@ func TestArchiveKeepsMountedStorage(t *testing.T) {
 	h.expect("app 755 0:0", "app/a 755 0:0 one", "app/data 755 0:0")
 }
 
+func TestArchiveRemovalKeepsMountedFiles(t *testing.T) {
+	if !hosttest.InNamespaces(t, syscall.CLONE_NEWNS, func() { hosttest.MakeMountsPrivate(t) }, func() {}) {
+		return
+	}
+	for _, mountPoint := range []string{"app/my data", "app"} {
+		h := newPathHost(t)
+		h.converge(declareArchive(t, hosttest.MakeTar(t, "my data/db=seed", "my data2=x"), ""))
+		hosttest.Mount(t, "tmpfs", h.path(mountPoint), 0)
+		h.must(os.MkdirAll(h.path("app/my data"), 0o755))
+		h.write("app/my data/db", "mine", 0o600, 0)
+		if err := files.New(filepath.Join(h.state, "originals"), nil, nil).RemoveArchive(h.path("app")); err == nil {
+			t.Errorf("the removal does not say that %s stays", mountPoint)
+		}
+		if text, err := os.ReadFile(h.path("app/my data/db")); string(text) != "mine" {
+			t.Errorf("with a mount at %s, the file holds %q: %v", mountPoint, text, err)
+		}
+		if _, err := os.Stat(h.path("app/my data2")); err == nil {
+			t.Error("an unpacked file beside the mount stays")
+		}
+		h.must(syscall.Unmount(h.path(mountPoint), 0))
+	}
+}
+
 // An upgrade that stops after any step is completed, and loses no other files.
 func TestArchiveAfterCrash(t *testing.T) {
 	for last := range 4 {

@@ -429,8 +429,7 @@ func (d *archiveDir) syncParent() error {
 	return syncAndClose(parent)
 }
 
-// removeUnpacked deletes, from the named subdirectory of d.parent, the files that the manifest
-// d.current lists.
+// removeUnpacked deletes, from the named subdirectory of d.parent, the files that the manifest d.current lists.
 func (d *archiveDir) removeUnpacked(name string) error {
 	m, err := openManifest(d.current)
 	if err != nil {
@@ -440,7 +439,14 @@ func (d *archiveDir) removeUnpacked(name string) error {
 		return nil // the agent has unpacked nothing here
 	}
 	defer m.close()
-	return d.inRoot(name, func(root *os.Root) error { return removeListed(root, m) })
+	mounts, err := d.mountsIn(name)
+	if err != nil {
+		return err
+	}
+	for _, mount := range mounts {
+		d.driver.remarks.Add(d.full, "the file system at %s was left alone", path.Join(d.sibling(name), mount))
+	}
+	return d.inRoot(name, func(root *os.Root) error { return removeListed(root, m, mounts) })
 }
 
 // mergeInto moves everything from the first directory into the second, and removes the first. Both

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path"
+	"slices"
 	"strings"
 
 	"muster.internal/internal/host/hardware"
@@ -16,14 +18,14 @@ func (d *archiveDir) checkAttachedStorage(next *os.Root) error {
 	if !d.hasDir(d.name) {
 		return nil
 	}
-	mounts, err := hardware.ReadMounts(os.DirFS("/proc"))
+	mounts, err := d.mountsIn(d.name)
 	if err != nil {
 		return err
 	}
-	prefix := hardware.EscapeMount(safepath.ResolveParents(d.full)) + "/"
-	for _, m := range mounts {
-		if strings.HasPrefix(m.Path, prefix) {
-			return fmt.Errorf("the file system at %s would be moved away with the old directory; mount it elsewhere, and link to it", m.Path)
+	for _, mount := range mounts {
+		if mount != "/" { // exchange refuses a directory that is itself a mount point
+			return fmt.Errorf("the file system at %s would be moved away with the old directory; mount it elsewhere, and link to it",
+				path.Join(d.full, mount))
 		}
 	}
 	return d.inRoot(d.name, func(existing *os.Root) error {
@@ -42,5 +44,28 @@ func (d *archiveDir) checkAttachedStorage(next *os.Root) error {
 			return fmt.Errorf("its directory %.200q would replace a link that leads out of %s; "+
 				"remove the link, or use an archive without that directory", name, d.full)
 		})
+	})
+}
+
+// mountsIn returns the mount points at or below the named subdirectory of d.parent. Each is relative to
+// that directory, begins and ends with a slash, and keeps the escapes of the kernel's mount table.
+func (d *archiveDir) mountsIn(name string) (inside []string, err error) {
+	mounts, err := hardware.ReadMounts(os.DirFS("/proc"))
+	if err != nil {
+		return nil, err
+	}
+	dir := hardware.EscapeMount(safepath.ResolveParents(d.sibling(name)))
+	for _, m := range mounts {
+		if strings.HasPrefix(m.Path+"/", dir+"/") {
+			inside = append(inside, strings.TrimPrefix(m.Path, dir)+"/")
+		}
+	}
+	return inside, nil
+}
+
+// isOnMount reports whether an unpacked file's name leads to one of the mounts that mountsIn has returned.
+func isOnMount(name string, mounts []string) bool {
+	return slices.ContainsFunc(mounts, func(mount string) bool {
+		return strings.HasPrefix("/"+hardware.EscapeMount(name)+"/", mount)
 	})
 }

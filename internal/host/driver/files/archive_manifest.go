@@ -204,11 +204,15 @@ func (p *Driver) firstChange(rootPath string, root *os.Root, m *manifest) (chang
 }
 
 // removeListed deletes the files in m, and the directories that become empty, except
-// root itself.
-func removeListed(root *os.Root, m *manifest) error {
+// root itself. It leaves out what is on the given mounts, which come from mountsIn: a file there only
+// has the name of an unpacked one.
+func removeListed(root *os.Root, m *manifest, mounts []string) error {
 	var dirs []string
 	var failure error
 	err := m.each(func(e manifestEntry) bool {
+		if isOnMount(e.Name, mounts) {
+			return true
+		}
 		found, err := statEntry(root, e.Name)
 		switch {
 		case err != nil:
