@@ -1,8 +1,13 @@
 package shipped
 
 import (
+	"os"
 	"os/exec"
+	"regexp"
+	"strings"
 	"testing"
+
+	"go.yaml.in/yaml/v3"
 
 	"muster.internal/internal/testbed"
 )
@@ -25,5 +30,44 @@ warnings()`
 	}
 	if string(out) != want {
 		t.Errorf("got %q, want %q", out, want)
+	}
+}
+
+func TestPatroniGetsThePasswordUnchanged(t *testing.T) {
+	text, err := os.ReadFile("postgres/module.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var m struct {
+		Resources []struct {
+			File struct{ Path, Template string }
+		}
+	}
+	if err := yaml.Unmarshal(text, &m); err != nil {
+		t.Fatal(err)
+	}
+	template := ""
+	for _, r := range m.Resources {
+		if r.File.Path == "/etc/patroni/config.yml" {
+			template = strings.ReplaceAll(r.File.Template, "{{ secret_postgres_member_password }}", "PASSWORD")
+		}
+	}
+	template = regexp.MustCompile(`\{\{ \S+ \}\}`).ReplaceAllString(template, "x")
+
+	type login struct{ Password string }
+	for _, password := range []string{`[it's #{a}: "$b%\n`, "two''quotes", " spaces ", "0123"} {
+		var config struct {
+			RestAPI    struct{ Authentication login }
+			PostgreSQL struct{ Authentication map[string]login }
+		}
+		if err := yaml.Unmarshal([]byte(strings.ReplaceAll(template, "PASSWORD", password)), &config); err != nil {
+			t.Fatalf("%q: %v", password, err)
+		}
+		logins := config.PostgreSQL.Authentication
+		for _, got := range []login{config.RestAPI.Authentication, logins["superuser"], logins["replication"]} {
+			if got.Password != password {
+				t.Errorf("got %q, want %q", got.Password, password)
+			}
+		}
 	}
 }

@@ -67,7 +67,11 @@ resources:
       restapi:
         listen: 0.0.0.0:8008
         connect_address: {{ node.address }}:8008
-        authentication: {username: patroni, password: '{{ secret_postgres_member_password }}'}
+        authentication:
+          username: patroni
+          # Unlike a quoted string, a block takes every character of a password literally.
+          password: |2-
+            {{ secret_postgres_member_password }}
         allowlist: [127.0.0.1,{{ admitted.addresses }}] # a removed node knows the password
       etcd3:
         hosts: {{ module.etcd.endpoints }}
@@ -100,8 +104,14 @@ resources:
         remove_data_directory_on_rewind_failure: true
         basebackup: {checkpoint: fast} # otherwise a new replica waits minutes for a busy primary
         authentication:
-          superuser: {username: postgres, password: '{{ secret_postgres_member_password }}'}
-          replication: {username: replicator, password: '{{ secret_postgres_member_password }}'}
+          superuser:
+            username: postgres
+            password: |2-
+              {{ secret_postgres_member_password }}
+          replication:
+            username: replicator
+            password: |2-
+              {{ secret_postgres_member_password }}
         parameters:
           unix_socket_directories: /var/run/postgresql
           hba_file: /var/lib/postgresql/muster-hba.conf
