@@ -503,5 +503,9 @@ func (c *change) describeNodes(impacts []api.Impact) api.ImpactPreview {
 		p.Unchecked = append(p.Unchecked, "whether the new value interrupts "+api.JoinNames(names)+
 			": all placements get it at once, outside the disruption budget")
 	}
+	for _, image := range c.unrestoredImages() {
+		p.Unchecked = append(p.Unchecked, "whether the earlier contents of "+image+" return: both versions use that tag, "+
+			"and each node keeps what it has pulled; if the tag has moved, add a version that names the image by its digest")
+	}
 	return p
 }

@@ -213,3 +213,35 @@ func TestPreviewOfRebootWithoutBudget(t *testing.T) {
 		}
 	}
 }
+
+func TestPreviewOfEarlierVersionNamesTheTagThatItCannotRestore(t *testing.T) {
+	const digest = "web@sha256:5891b5b522d5df086d0ff0b110fbd9d21bb4fc7163af34d08286a2e846f6be03"
+	text := func(version int, image string) string {
+		return fmt.Sprintf(`{module: web, version: %d, place: {each_node: true}, resources: [{container: {name: web, image: %q}}]}`, version, image)
+	}
+	for _, c := range []struct {
+		current, next string
+		version       int
+		want          bool
+	}{
+		{"web:latest", "web:latest", 1, true},
+		{"web:latest", "web:latest", 3, false},
+		{"web:2", "web:1", 1, false},
+		{digest, digest, 1, false},
+	} {
+		f := newFleet(t)
+		f.want(text(2, c.current))
+		f.converge()
+		next, err := module.Parse("test", []byte(text(c.version, c.next)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		d, err := planner.PreviewChange(f.input(), planner.WhatIf{AddModules: []module.Module{next}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := strings.Contains(strings.Join(d.Impact.Unchecked, "\n"), "earlier contents of "+c.next); got != c.want {
+			t.Errorf("%+v: unchecked is %q", c, d.Impact.Unchecked)
+		}
+	}
+}
