@@ -80,7 +80,7 @@ func (p *plan) quiesce(i int) {
 		p.reportUndrained(n, strings.Join(n.input.Claims, ", ")+" still needs it")
 		return
 	}
-	if name := n.leavingGuest(); name != "" {
+	if name := cmp.Or(n.leavingGuest(), p.leavingDependent(n)); name != "" {
 		p.reportUndrained(n, name+" is still running")
 		return
 	}
@@ -101,6 +101,26 @@ func (p *plan) quiesce(i int) {
 	n.planned.State, n.changed = api.NodeQuiesced, true
 	p.markUnavailable(n)
 	p.reportDone(subject{node: n.planned.ID}, drainCompleted, n.title())
+}
+
+// leavingDependent returns the name of a placement that is leaving node n, may still be running, and depends
+// on a module that the drain has yet to stop there. It returns "" if there is none. Dependents that stop in
+// place need no such wait, because the agent stops workloads in the reverse of their declared order.
+func (p *plan) leavingDependent(n *node) string {
+	for at := range n.planned.Placements {
+		pl := &n.planned.Placements[at]
+		if !blueprint.MayRun(pl) || runsInPlace(pl) {
+			continue
+		}
+		m := p.versionOf(pl)
+		isNeeded := func(other *api.BlueprintPlacement) bool {
+			return slices.Contains(m.After, other.Module) && p.stopsForDrain(other)
+		}
+		if m != nil && n.anyPlacement(isNeeded) {
+			return pl.Name
+		}
+	}
+	return ""
 }
 
 // runsWhileDrained reports whether a placement keeps running on a drained node. It does only if both

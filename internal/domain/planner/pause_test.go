@@ -232,3 +232,17 @@ func TestAdoptedServiceLeavesWithItsPlacement(t *testing.T) {
 		}
 	}
 }
+
+func TestDrainStopsADependencyAfterItsDependentHasLeft(t *testing.T) {
+	f := appFleet(t, 3, "a", eachNode+stopsOnDrain)
+	f.want(`{module: user, version: 1, place: {replicas: 2, minimum: 1}, after: [app], resources: [{service: {name: user}}]}`)
+	f.converge()
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.plan()
+	f.expectDeclared("n1", appRunning+" service:user.service")
+	f.converge()
+	f.expectDeclared("n1", appStopped)
+	if state := f.node("n1").State; state != api.NodeQuiesced {
+		t.Errorf("n1 is %s:\n%s", state, f.lastReport())
+	}
+}
