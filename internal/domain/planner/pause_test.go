@@ -246,3 +246,18 @@ func TestDrainStopsADependencyAfterItsDependentHasLeft(t *testing.T) {
 		t.Errorf("n1 is %s:\n%s", state, f.lastReport())
 	}
 }
+
+func TestRolloutWaitsForThePlacementThatIsStillBeingRemoved(t *testing.T) {
+	for _, place := range []string{eachNode, `"place":{"pinned":["n1"]}`} {
+		f := appFleet(t, 1, "a", place)
+		f.unwant("app")
+		f.plan()
+		f.want(appModule(2, "b", place))
+		f.plan()
+		f.plan()
+		f.expectRollout(api.RolloutProgressing)
+		f.converge()
+		f.expectRollout(api.RolloutCompleted)
+		f.expectDeclared("n1", appRunning)
+	}
+}

@@ -271,8 +271,8 @@ func (p *plan) reconcileSlot(mod *moduleState, i int, disk string, existing []pl
 			return
 		}
 	}
-	if selected && !awaitsPredecessor {
-		p.placeNew(mod, i, disk)
+	if selected {
+		p.placeNew(mod, i, disk, awaitsPredecessor)
 	}
 }
 
@@ -319,9 +319,20 @@ func (p *plan) startSuspended(mod *moduleState, r placementRef) bool {
 	return true
 }
 
+// countUnplaced records that node n has yet to get its placement. That keeps the module's rollout from
+// completing, unless the node is unreachable.
+func (mod *moduleState) countUnplaced(n *node) {
+	if n.isReachable() {
+		mod.unplaced++
+	} else {
+		mod.deferred = append(mod.deferred, n.planned.ID)
+	}
+}
+
 // placeNew creates a module's placement on node i, or on the disk with the given ID if that is not
 // "". If it cannot, it reports why, unless the module simply does not apply to that node or disk.
-func (p *plan) placeNew(mod *moduleState, i int, disk string) {
+// awaitsPredecessor says that an ended placement is still in the way.
+func (p *plan) placeNew(mod *moduleState, i int, disk string, awaitsPredecessor bool) {
 	n, m := &p.nodes[i], mod.startVersion
 	d := n.disk(disk)
 	ineligible, deferred := n.eligibility(m)
@@ -343,6 +354,10 @@ func (p *plan) placeNew(mod *moduleState, i int, disk string) {
 	if deferred { // the node is cordoned, drained or faulty, and gets the module once that ends
 		mod.deferred = append(mod.deferred, n.planned.ID)
 		p.reportWait(about, pendingOnIneligibleNode, mod.name, n.title(), ineligible)
+		return
+	}
+	if awaitsPredecessor { // the report already says what the ended placement waits for
+		mod.countUnplaced(n)
 		return
 	}
 	if kindOf(m) == api.PlacementPerDisk {
@@ -382,11 +397,7 @@ func (p *plan) placeNew(mod *moduleState, i int, disk string) {
 		reason = p.agentRestartBlocker(mod, n)
 	}
 	if reason != "" {
-		if n.isReachable() {
-			mod.unplaced++
-		} else {
-			mod.deferred = append(mod.deferred, n.planned.ID)
-		}
+		mod.countUnplaced(n)
 		p.reportWait(about, pendingOnNode, mod.name, n.title(), reason)
 		return
 	}
