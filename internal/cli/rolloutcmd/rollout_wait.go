@@ -151,6 +151,8 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 		pending = fmt.Sprintf("the %s: %s", d.Title(), display.RolloutProgress(d.Rollout))
 		if steps := currentSteps(d); len(steps) > 0 {
 			pending += "; " + api.JoinNames(steps)
+		} else if d.Kind == api.RolloutModule && len(d.Waits) > 0 {
+			pending += "; " + d.Waits[0].Text // nothing is being updated, so say what prevents that
 		}
 		// While no node is being rebooted, the progress can stand still for days, for example outside a
 		// maintenance window. Tell the user what the next node is waiting for.

@@ -57,6 +57,8 @@ func TestWaitForModules(t *testing.T) {
 	newSecret.Next = []api.PlanLine{{Text: "a secret changed"}}
 	scaledDown := rollout(2, api.RolloutCompleted, api.ProgressVerified)
 	scaledDown.Waits = []api.PlanLine{{Text: "web-2 is still being removed", Reason: api.PlanBeingRemoved}}
+	lacksQuorum := rollout(2, api.RolloutProgressing, api.ProgressPending)
+	lacksQuorum.Total, lacksQuorum.Waits = 1, []api.PlanLine{{Text: "no quorum would be left"}}
 	needsRelease := func(progress api.PlacementProgress) api.RolloutDetail {
 		d := rollout(2, api.RolloutProgressing, progress)
 		d.Waits = []api.PlanLine{{Text: "web-1 needs an operator", Attention: api.AttentionDataWaiting}}
@@ -71,6 +73,7 @@ func TestWaitForModules(t *testing.T) {
 		{2, rollout(2, api.RolloutRolledBack), "waiting for the rollout of web version 2 to start"},
 		{2, needsRelease(api.ProgressPending), "error: web-1 needs an operator"},
 		{2, needsRelease(api.ProgressVerifying), "waiting for the rollout"},
+		{2, lacksQuorum, "waiting for the rollout of web version 2: 0/1 updated; no quorum would be left"},
 		{2, scaledDown, "waiting for a placement to end: web-2"},
 		{2, newSecret, "waiting for the planner"},
 		{2, rollout(2, api.RolloutPaused), "waiting for the rollout of web version 2 to be resumed"},
