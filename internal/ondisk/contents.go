@@ -21,12 +21,7 @@ import (
 
 // ReadContents opens a disk read-only and identifies its contents.
 func ReadContents(path string, size int64) ([]api.Content, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	return Contents(f, size)
+	return Inspect(path, func(f *os.File) ([]api.Content, error) { return Contents(f, size) })
 }
 
 // A region is the byte range of a disk or of one of its partitions.

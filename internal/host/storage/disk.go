@@ -164,20 +164,18 @@ func (m *DataDisks) mountedAt(at string) (resource.State, api.Disk, error) {
 			continue
 		}
 		s[resource.FieldIdentity] = d.Identity()
-		f, err := os.Open(device)
-		if err != nil {
-			return nil, d, err
-		}
-		defer f.Close()
-		_, s[resource.FieldID], err = ondisk.ReadSuperblock(f)
-		if err != nil {
-			return s, d, err
-		}
-		// The disk of a BlueStore mount may have been pulled, and another may have taken its name.
-		if mount.Filesystem == resource.BlueStore && !providesDevice(at, s[resource.FieldID], f) {
-			s[resource.FieldID] = resource.Gone
-		}
-		return s, d, nil
+		s[resource.FieldID], err = ondisk.Inspect(device, func(f *os.File) (string, error) {
+			_, id, err := ondisk.ReadSuperblock(f)
+			if err != nil {
+				return "", err
+			}
+			// The disk of a BlueStore mount may have been pulled, and another may have taken its name.
+			if mount.Filesystem == resource.BlueStore && !providesDevice(at, id, f) {
+				return resource.Gone, nil
+			}
+			return id, nil
+		})
+		return s, d, err
 	}
 	if !strings.HasPrefix(mount.Source, m.Dev+"/") { // the mount was never backed by a disk
 		s[resource.FieldID] = ""

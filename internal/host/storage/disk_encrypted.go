@@ -209,6 +209,9 @@ func holdsVolume(f *os.File, id string) bool {
 // openDiskVolume opens the device of disk d, and returns a handle for the LUKS volume on it, without
 // unlocking that volume. The caller must close the handle's file.
 func (m *DataDisks) openDiskVolume(id string, d api.Disk) (*volume, error) {
+	if err := ondisk.CheckAnswers(d.Path); err != nil {
+		return nil, err
+	}
 	f, err := os.Open(d.Path)
 	if err != nil {
 		return nil, err

@@ -66,13 +66,11 @@ func findDisk(m *hardware.System, identity, filesystemID string) (api.Disk, erro
 }
 
 func holdsFilesystem(d api.Disk, id string) bool {
-	f, err := os.Open(d.Path)
-	if err != nil {
-		return false
-	}
-	defer f.Close()
-	_, found, _ := ondisk.ReadSuperblock(f)
-	return found == id || holdsVolume(f, id)
+	holds, _ := ondisk.Inspect(d.Path, func(f *os.File) (bool, error) {
+		_, found, _ := ondisk.ReadSuperblock(f)
+		return found == id || holdsVolume(f, id), nil
+	})
+	return holds
 }
 
 // arePathsToOneDisk reports whether the devices are several paths to the same disk, as with multipath SAS.
@@ -152,6 +150,9 @@ func openUnused(m *hardware.System, identity, filesystemID string) (api.Disk, *o
 	}
 	if len(d.Contents) > 0 {
 		return d, nil, fmt.Errorf("disk %s (%s) is in use: %s", d.Path, d.Describe(), d.Contents[0].Name)
+	}
+	if err := ondisk.CheckAnswers(d.Path); err != nil {
+		return d, nil, err
 	}
 	f, err := os.OpenFile(d.Path, os.O_RDONLY|unix.O_EXCL|unix.O_NOFOLLOW, 0)
 	if err != nil {

@@ -75,12 +75,14 @@ func newEFIPartition(sector int64, id gpt.GUID) gpt.Partition {
 }
 
 func bootLayoutOf(d api.Disk) (bootLayout, bool) {
-	f, err := os.Open(d.Path)
-	if err != nil {
-		return bootLayout{}, false
-	}
-	defer f.Close()
-	return readBootLayout(f, d.Size)
+	layout, err := ondisk.Inspect(d.Path, func(f *os.File) (bootLayout, error) {
+		layout, found := readBootLayout(f, d.Size)
+		if !found {
+			return bootLayout{}, fs.ErrNotExist
+		}
+		return layout, nil
+	})
+	return layout, err == nil
 }
 
 // partitionPath returns the device of a disk's nth partition, such as sda1 or nvme0n1p1.

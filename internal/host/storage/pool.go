@@ -93,14 +93,11 @@ func (k *poolDisks) diskAt(name string) (d api.Disk, found bool) {
 
 // belongsToPool reads the labels on a disk, and reports whether one of them is this pool's.
 func (k *poolDisks) belongsToPool(d api.Disk) (bool, error) {
-	f, err := os.Open(d.Path)
-	if err != nil {
-		return false, err
-	}
-	defer f.Close()
-	// OpenZFS writes its labels past the page cache, which may still hold the blank disk.
-	unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
-	all, err := ondisk.Contents(f, d.Size)
+	all, err := ondisk.Inspect(d.Path, func(f *os.File) ([]api.Content, error) {
+		// OpenZFS writes its labels past the page cache, which may still hold the blank disk.
+		unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
+		return ondisk.Contents(f, d.Size)
+	})
 	return slices.ContainsFunc(all, func(c api.Content) bool {
 		if c.Kind == k.kind+" spare" || c.Kind == k.kind+" cache" {
 			// The label of a ZFS spare or cache disk may name no pool.

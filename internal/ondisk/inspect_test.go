@@ -1,0 +1,51 @@
+package ondisk
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestInspectAbandonsDiskThatBlocks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		stuck, sound := filepath.Join(dir, "sda"), filepath.Join(dir, "sdb")
+		if err := errors.Join(os.WriteFile(stuck, nil, 0o600), os.WriteFile(sound, nil, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		recovered := make(chan struct{})
+		_, err := Inspect(stuck, func(*os.File) (bool, error) {
+			<-recovered
+			return true, nil
+		})
+		if !errors.Is(err, errNoAnswer) {
+			t.Errorf("the blocked read returned %v", err)
+		}
+
+		start := time.Now()
+		if _, err := ReadContents(stuck, 0); !errors.Is(err, errNoAnswer) {
+			t.Errorf("a second read of the blocked disk returned %v", err)
+		}
+		if err := CheckAnswers(stuck); !errors.Is(err, errNoAnswer) {
+			t.Errorf("checking the blocked disk returned %v", err)
+		}
+		if err := CheckAnswers(sound); err != nil {
+			t.Errorf("checking a disk whose read fails at once: %v", err)
+		}
+		if _, err := ReadContents(sound, 0); err != nil {
+			t.Errorf("reading another disk: %v", err)
+		}
+		if waited := time.Since(start); waited != 0 {
+			t.Errorf("the later reads waited for %v", waited)
+		}
+
+		close(recovered)
+		synctest.Wait()
+		if _, err := ReadContents(stuck, 0); err != nil {
+			t.Errorf("reading the disk after it has recovered: %v", err)
+		}
+	})
+}
