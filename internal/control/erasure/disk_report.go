@@ -95,7 +95,7 @@ func applyErasureReport(t *store.Tx, e *api.Erasure, r api.ErasureReport) error 
 		failure := r.Result.Failure
 		diskState := "the disk was not touched"
 		if failure.Modified || e.Restarts > 0 {
-			diskState = "the disk may be partly erased"
+			diskState = "the disk may be partly erased, and may still hold data"
 		}
 		e.Result = r.Result
 		return fail("%.600s; %s; %s", failure.Message, diskState, failure.NextStep)

@@ -77,7 +77,7 @@ func TestLabErasure(t *testing.T) {
 	g.run("modprobe scsi_debug && until [ -e /dev/sdb ]; do sleep 1; done")
 	g.erases("/dev/sdb", api.ErasureOverwrite, api.ErasureClear, "scsi_sanitize was not used: the drive does not support it")
 
-	g.fails("$(disk UNWRITABLE)", api.ErasureReasonDevice, "cannot write 4194304 bytes at offset 8388608")
+	g.fails("$(disk UNWRITABLE)", api.ErasureReasonDevice, "4096 unwritable bytes keep their data")
 	g.fails("$(disk UNREADABLE)", api.ErasureReasonDevice, "cannot read 4194304 bytes at offset 8388608")
 	g.fails("$(disk FORGETFUL)", api.ErasureReasonVerification, "did not store it")
 	g.fails("$(disk READ-ONLY)", api.ErasureReasonReadOnly, "is read-only")

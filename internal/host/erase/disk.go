@@ -24,7 +24,8 @@ type disk struct {
 	siblings []api.Disk // the other namespaces or logical units of the same drive
 	dir      string     // the disk's directory in sysfs, such as block/sda
 	file     *os.File
-	buffer   []byte // bufferSize bytes, aligned for O_DIRECT
+	writer   io.WriterAt // writes to file; tests replace it
+	buffer   []byte      // bufferSize bytes, aligned for O_DIRECT
 }
 
 const (
@@ -109,6 +110,7 @@ func (j *job) openDisk(ctx context.Context) (*disk, error) {
 	if d.file, err = j.openChecked(d.Disk, os.O_RDWR|unix.O_EXCL|unix.O_DIRECT); err != nil {
 		return nil, err
 	}
+	d.writer = d.file
 	// Mapped memory is aligned to a page, as O_DIRECT requires.
 	d.buffer, err = unix.Mmap(-1, 0, bufferSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
 	if err != nil {
@@ -193,7 +195,7 @@ func (d *disk) read(off, n int64) ([]byte, error) {
 // write writes the first n bytes of d.buffer at the given offset.
 func (d *disk) write(off, n int64) error {
 	return retry("write", off, n, func() error {
-		_, err := d.file.WriteAt(d.buffer[:n], off)
+		_, err := d.writer.WriteAt(d.buffer[:n], off)
 		return err
 	})
 }
