@@ -148,7 +148,8 @@ func (j *setupJob) verifyDisks() error {
 		problems = append(problems, "the plan has no disks")
 	}
 	if len(problems) > 0 {
-		return fmt.Errorf("the disks differ from the approved plan: %s", strings.Join(problems, "; "))
+		return fmt.Errorf("the disks differ from the approved plan: %s; to plan with the disks as they are now, restart the machine",
+			strings.Join(problems, "; "))
 	}
 	return nil
 }
