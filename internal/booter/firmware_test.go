@@ -58,7 +58,7 @@ func TestHTTPBoot(t *testing.T) {
 			}
 			httpGet(t, dir+"/snponly-arm64.efi", 404) // a missing loader
 			script := httpGet(t, dir+"/script.ipxe?uuid=&serial=&product=x&buildarch="+tt.build, 200)
-			if !strings.Contains(script, "kernel --name kernel "+dir+"/file/") {
+			if !strings.Contains(script, "kernel --timeout=60000 --name kernel "+dir+"/file/") {
 				t.Errorf("script: %s", script)
 			}
 		})

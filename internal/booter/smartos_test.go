@@ -56,10 +56,10 @@ func TestSmartOSFiles(t *testing.T) {
 	served := map[string]string{}
 	for _, line := range strings.Split(script, "\n") {
 		words := strings.Fields(line)
-		if len(words) < 2 || words[0] != "kernel" && words[0] != "module" {
+		if len(words) < 3 || words[0] != "kernel" && words[0] != "module" {
 			continue
 		}
-		_, path, _ := strings.Cut(words[1], strings.ReplaceAll(mac(1), ":", "-")+"/")
+		_, path, _ := strings.Cut(words[2], strings.ReplaceAll(mac(1), ":", "-")+"/") // the URL follows the timeout
 		status, body := get(1, path)
 		if status != 200 {
 			t.Errorf("the script names %s: %d %s", path, status, body)

@@ -163,6 +163,8 @@ func (p *ipxe) runCommand(ctx context.Context, words []string) (label string, bo
 		boot = &chained
 	case "kernel", "initrd", "module":
 		err = p.loadImage(ctx, name, skipOptions(args))
+	case "imgfree":
+		p.kernel = nil
 	case "boot":
 		if p.kernel == nil {
 			return "", nil, errors.New("no kernel was loaded")

@@ -88,6 +88,10 @@ goto again
 exit 1
 `
 
+// stallLimit is the option that makes iPXE give up a download after a minute without progress. By default
+// it waits forever on a connection that has died silently. A slow download is not affected.
+const stallLimit = "--timeout=60000"
+
 // StartScript returns the first-stage iPXE script, which differs between machines only
 // in the MAC address. The script requests the machine's boot script, passing the
 // firmware's identity values. It retries for about a minute and then reboots.
@@ -97,8 +101,8 @@ func StartScript(s Site, m dhcp.MAC) []byte {
 echo muster: ` + m.String() + ` asks what to boot
 set tries:int32 0
 :again
-chain --replace --autofree ` + url + `/script.ipxe?uuid=${uuid}&serial=${serial:uristring}&product=${product:uristring}` +
-		`&board=${board-serial:uristring}&buildarch=${buildarch} || goto wait
+chain ` + stallLimit + ` --replace --autofree ` + url + `/script.ipxe?uuid=${uuid}&serial=${serial:uristring}` +
+		`&product=${product:uristring}&board=${board-serial:uristring}&buildarch=${buildarch} || goto wait
 :wait
 inc tries
 iseq ${tries} 20 && goto over ||
@@ -167,8 +171,9 @@ func Render(d Decision, rec *api.BootRecord, s Site, now time.Time, x Extra) ([]
 		w.writeLine("boot || goto failed")
 		w.writeLine(":failed")
 		w.writeLine("echo muster: that did not boot, trying again")
+		w.writeLine("imgfree") // iPXE would pass the files of this attempt to the kernel of the next
 		w.writeLine("sleep 5")
-		w.writeLine("chain --replace --autofree " + w.url + "/start.ipxe")
+		w.writeLine("chain " + stallLimit + " --replace --autofree " + w.url + "/start.ipxe || reboot")
 	})
 }
 
@@ -282,6 +287,11 @@ type script struct {
 
 func (w *script) writeLine(s string) { w.b.WriteString(s + "\n") }
 
+// writeDownload writes an iPXE command that downloads a file, and starts the boot over if that fails or stalls.
+func (w *script) writeDownload(command, args string) {
+	w.writeLine(command + " " + stallLimit + " " + args + " || goto failed")
+}
+
 // failf records an error, unless an earlier one is recorded.
 func (w *script) failf(format string, args ...any) {
 	if w.err == nil {
@@ -333,8 +343,8 @@ func (linux) fileRole(*Decision, string) string { return "" }
 
 func (linux) render(w *script, in input) {
 	args := linuxArgs(w, in, siteLease{"${netX/ip}/${netX/netmask}", "${netX/gateway}", "${netX/dns}"})
-	w.writeLine("kernel --name kernel " + w.requireFile(in.Variant, "kernel") + " initrd=initrd " + strings.Join(args, " ") + " || goto failed")
-	w.writeLine("initrd --name initrd " + w.requireFile(in.Variant, "initrd") + " || goto failed")
+	w.writeDownload("kernel", "--name kernel "+w.requireFile(in.Variant, "kernel")+" initrd=initrd "+strings.Join(args, " "))
+	w.writeDownload("initrd", "--name initrd "+w.requireFile(in.Variant, "initrd"))
 }
 
 // A siteLease holds the network settings that a DHCP server other than the booter gave the boot

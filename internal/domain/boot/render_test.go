@@ -269,13 +269,13 @@ func TestNothingBreaksOutOfAScript(t *testing.T) {
 		}
 		for _, line := range strings.Split(string(got), "\n") {
 			word, _, _ := strings.Cut(line, " ")
-			for _, w := range strings.Fields(strings.TrimSuffix(line, " || goto failed")) {
+			for _, w := range strings.Fields(strings.TrimSuffix(strings.TrimSuffix(line, " || goto failed"), "/start.ipxe || reboot")) {
 				if w == ";" || w == "&&" || w == "||" || w[0] == '#' && line != "#!ipxe" {
 					rt.Fatalf("line %q", line)
 				}
 			}
 			switch word {
-			case "", "#!ipxe", "echo", "kernel", "initrd", "module", "boot", ":failed", "sleep", "chain":
+			case "", "#!ipxe", "echo", "kernel", "initrd", "module", "boot", ":failed", "imgfree", "sleep", "chain":
 			default:
 				rt.Fatalf("line %q", line)
 			}
@@ -284,6 +284,27 @@ func TestNothingBreaksOutOfAScript(t *testing.T) {
 			rt.Fatalf("%s", got)
 		}
 	})
+}
+
+// TestEveryDownloadOfIPXEEndsWhenItStalls also checks that the next attempt starts without the files of the failed one.
+func TestEveryDownloadOfIPXEEndsWhenItStalls(t *testing.T) {
+	for kind := range renderers {
+		d, r := decided(t, kind, Node)
+		script, err := Render(d, r, site(), now, Extra{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for line := range strings.Lines(string(StartScript(site(), mac)) + string(script)) {
+			isHandled := strings.Contains(line, " --timeout=60000 ") && strings.Contains(line, " || ")
+			if strings.Contains(line, "http://") && !isHandled {
+				t.Errorf("%s: a stalled download is not retried: %s", kind, line)
+			}
+		}
+		_, retry, _ := strings.Cut(string(script), ":failed\n")
+		if !strings.Contains(retry, "imgfree\n") {
+			t.Errorf("%s: the retry keeps the loaded files:\n%s", kind, retry)
+		}
+	}
 }
 
 func TestFromDHCP(t *testing.T) {

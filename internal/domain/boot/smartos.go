@@ -52,13 +52,13 @@ func (smartOS) render(w *script, in input) {
 	os := w.url + "/os/" + in.Image.Name + "/"
 	w.requireFile(in.Variant, "unix")
 	w.requireFile(in.Variant, "boot_archive")
-	w.writeLine("kernel " + os + smartUnix + " -B " + bootProperties(w, in) + " || goto failed")
-	w.writeLine("module " + os + smartArchive + " type=rootfs name=ramdisk || goto failed")
+	w.writeDownload("kernel", os+smartUnix+" -B "+bootProperties(w, in))
+	w.writeDownload("module", os+smartArchive+" type=rootfs name=ramdisk")
 	if in.Mode == Rescue {
 		return
 	}
 	if w.fileURL(in.Variant, "hash") != "" {
-		w.writeLine("module " + os + smartHash + " type=hash name=ramdisk || goto failed")
+		w.writeDownload("module", os+smartHash+" type=hash name=ramdisk")
 	}
 	var names []string
 	if in.Address.IsValid() { // otherwise SmartOS uses the site's DHCP server
@@ -72,8 +72,8 @@ func (smartOS) render(w *script, in input) {
 		names = append(names, NodeConfigPath)
 	}
 	for _, n := range names {
-		w.writeLine("module " + w.url + "/" + n + " type=file name=" + n + " || goto failed")
-		w.writeLine("module " + w.url + "/" + n + HashSuffix + " type=hash name=" + n + " || goto failed")
+		w.writeDownload("module", w.url+"/"+n+" type=file name="+n)
+		w.writeDownload("module", w.url+"/"+n+HashSuffix+" type=hash name="+n)
 	}
 }
 
