@@ -106,6 +106,9 @@ func (a *admission) lowestFreeAddress(n *api.AdminNetwork) (netip.Addr, error) {
 		if err := addStaticAddresses(a.Tx, a.reserved); err != nil {
 			return netip.Addr{}, err
 		}
+		if err := addOldAddresses(a.Tx, a.reserved); err != nil {
+			return netip.Addr{}, err
+		}
 		declined, err := a.Tx.DeclinedAddresses()
 		if err != nil {
 			return netip.Addr{}, err
@@ -131,6 +134,28 @@ func (a *admission) lowestFreeAddress(n *api.AdminNetwork) (netip.Addr, error) {
 		lastResort = cmp.Or(lastResort, at)
 	}
 	return lastResort, nil
+}
+
+// oldAddressesQuery selects the audit entries of the address changes after which the NIC has not booted yet.
+// CROSS JOIN keeps SQLite from starting with the audit log, which is far larger.
+var oldAddressesQuery = db.Define("boot-records/old-addresses", `
+SELECT a.detail FROM boot_records b CROSS JOIN audit a
+WHERE b.operator_modified = 1 AND a.subject = 'boot-record/' || b.mac
+ AND a.action = 'set' AND a.at >= b.last_seen AND a.detail LIKE '%"old_address"%'`)
+
+// addOldAddresses adds to the given set the addresses that an operator has replaced, and that may still be in
+// use. A running machine keeps its old address until it boots again.
+func addOldAddresses(from db.Querier, set map[netip.Addr]bool) error {
+	return from.Each(oldAddressesQuery, nil, func(scan db.Scan) error {
+		var detail struct {
+			OldAddress netip.Addr `json:"old_address"`
+		}
+		if err := scan(db.JSON(&detail)); err != nil {
+			return err
+		}
+		set[detail.OldAddress] = true
+		return nil
+	})
 }
 
 // maxDeclined limits how many declined addresses one NIC's boot record remembers.

@@ -197,9 +197,11 @@ func changeRecord(t *store.Tx, by api.Caller, m *store.Machine, i int, c api.Boo
 	if err := authorizeRecordChange(by, old, rc.Record.BootRecord, c); err != nil {
 		return err
 	}
-	return rc.Save(lifecycle.SetRecord, db.Detail{
-		"change": c, "assigned_pi": rc.Record.AssignedImage, "rescue_until": rc.Record.RescueUntil,
-	})
+	detail := db.Detail{"change": c, "assigned_pi": rc.Record.AssignedImage, "rescue_until": rc.Record.RescueUntil}
+	if old.Address != "" && old.Address != rc.Record.Address {
+		detail["old_address"] = old.Address // read by addOldAddresses
+	}
+	return rc.Save(lifecycle.SetRecord, detail)
 }
 
 // authorizeRecordChange requires further permissions if the change c, which turned old into next, affects

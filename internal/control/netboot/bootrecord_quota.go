@@ -51,6 +51,9 @@ func (s *Service) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) 
 		if err := addStaticAddresses(r, static); err != nil {
 			return err
 		}
+		if err := addOldAddresses(r, static); err != nil {
+			return err
+		}
 		used := map[netip.Addr]string{} // the value is the network of the address's boot record, if it has one
 		for at := range static {
 			used[at] = ""
