@@ -14,6 +14,9 @@ esac
 
 has_link() { [ -e "/sys/class/net/$link" ]; }
 
+# The route also goes if the link is deleted or set down, or loses its address.
+has_route() { [ -n "$(ip "$version" route show exact "$OVERLAY_NETWORK" dev "$link" 2>/dev/null)" ]; }
+
 create_link() {
 	ip link add name "$link" type wireguard 2>/dev/null && return
 	echo "the kernel has no WireGuard driver; using wireguard-go"
@@ -75,10 +78,10 @@ run)
 	# still works. This is the smallest MTU that IPv6 allows.
 	ip link set dev "$link" mtu 1280 up
 	systemd-notify --ready
-	while sleep 2 && has_link; do
+	while sleep 2 && has_route; do
 		nft list table inet "$table" >/dev/null 2>&1 || add_rules # as after "nft flush ruleset"
 	done
-	echo "$link has disappeared" >&2
+	echo "$link or its route to $OVERLAY_NETWORK has disappeared; starting again" >&2
 	exit 1
 	;;
 reload)
