@@ -39,3 +39,21 @@ func TestOverlayRestartsWithoutItsRoute(t *testing.T) {
 		t.Errorf("the tunnel did not end at the third check, when its route was gone:\n%s", calls)
 	}
 }
+
+func TestOverlayKeepsPeersBehindNATReachable(t *testing.T) {
+	const a, b, keepalive = "[Peer]\nPublicKey = a=\n", "[Peer]\nPublicKey = b=\n", "PersistentKeepalive = 25\n"
+	const one, two, three = "Endpoint = 10.0.0.1:51820\n", "Endpoint = 10.0.0.2:51820\n", "Endpoint = 10.0.0.3:51820\n"
+	n := newOverlayNode(t)
+	for _, step := range []struct{ name, command, peers, want string }{
+		{"start", "run", a + one, a + keepalive + one},
+		{"a peer joins", "reload", a + one + b + two, a + keepalive + b + keepalive + two},
+		{"a peer moves", "reload", a + three + b + two, a + keepalive + three + b + keepalive},
+		{"restart", "run", a + three + b + two, a + keepalive + three + b + keepalive + two},
+	} {
+		n.write("peers", step.peers)
+		calls := n.tunnel(step.command)
+		if got, want := n.read("config"), "[Interface]\nListenPort = 51820\n"+step.want; got != want {
+			t.Errorf("%s: got\n%swant\n%safter\n%s", step.name, got, want, calls)
+		}
+	}
+}

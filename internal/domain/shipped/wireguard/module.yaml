@@ -33,6 +33,7 @@ resources:
       [Service]
       Type=notify
       NotifyAccess=all
+      RuntimeDirectory=muster-wireguard
       EnvironmentFile=/etc/muster-wireguard/environment
       ExecStart=/etc/muster-wireguard/tunnel.sh run
       ExecReload=/etc/muster-wireguard/tunnel.sh reload

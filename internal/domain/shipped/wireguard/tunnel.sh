@@ -7,6 +7,7 @@ link=muster-wg
 table=muster_wireguard
 key=/var/lib/muster-host/wireguard.conf # written by the agent
 peers=/etc/muster-wireguard/peers.conf
+loaded=$RUNTIME_DIRECTORY/peers.conf # the peers that the link was last given
 case $OVERLAY_NETWORK in
 *:*) family=ip6 version=-6 ;;
 *) family=ip version=-4 ;;
@@ -61,10 +62,25 @@ interface_section() {
 	fi
 }
 
+# peer_sections prints the list $1 so that a node behind NAT stays reachable. Its keepalives hold the router's
+# mapping open, and show the peers its outside address. An endpoint that has not changed is left out,
+# because it would replace that address.
+peer_sections() {
+	printf '%s\n' "$1" | awk -v loaded="$loaded" '
+		$1 == "PublicKey" { key = $3 }
+		FILENAME == loaded { if ($1 == "Endpoint") earlier[key] = $3; next }
+		$1 == "Endpoint" && earlier[key] == $3 { next }
+		{ print }
+		$1 == "PublicKey" { print "PersistentKeepalive = 25" }' "$loaded" -
+}
+
 # syncconf changes only what differs, so the other tunnels keep their sessions.
 load_peers() {
-	config=$(interface_section && echo "ListenPort = $OVERLAY_PORT" && cat "$peers")
+	list=$(cat "$peers")
+	config=$(interface_section && echo "ListenPort = $OVERLAY_PORT" && peer_sections "$list")
+	: >"$loaded" # after a failure, any peer may lack its endpoint
 	printf '%s\n' "$config" | wg syncconf "$link" /dev/stdin
+	printf '%s\n' "$list" >"$loaded"
 }
 
 case $1 in
@@ -72,6 +88,7 @@ run)
 	check_unused
 	add_rules
 	create_link
+	: >"$loaded"
 	load_peers
 	ip address add "$OVERLAY_ADDRESS/${OVERLAY_NETWORK#*/}" dev "$link"
 	# Many networks carry less than 1500 bytes and drop fragments, which stalls every large transfer while ping
