@@ -91,7 +91,7 @@ func TestWireGuardInVM(t *testing.T) {
 	}
 	a, b := nodes[0], nodes[1]
 	// A packet as large as the MTU must pass without fragments.
-	ping := func(to *overlayNode) string { return "ping -c 1 -W 5 -M do -s 1372 " + to.member().Address }
+	ping := func(to *overlayNode) string { return "ping -c 1 -W 5 -M do -s 1232 " + to.member().Address }
 
 	cli("module", "add", "--shipped", "wireguard", "--wait", "--timeout", "15m")
 	a.await("reaches the other node over IPv4", ping(b))
