@@ -88,3 +88,32 @@ func TestCephDaemonsDeclareBase(t *testing.T) {
 		}
 	}
 }
+
+// newMonitorNode returns a node where "mon.sh run" tries one of its steps once, and ends before the daemon would start.
+func newMonitorNode(t *testing.T, address, step string) stubbedNode {
+	common, err := os.ReadFile("ceph-mon/common.sh")
+	if err != nil {
+		t.Fatal(err)
+	}
+	n := newStubbedNode(t, "sed", "tr", "tail")
+	n.write("common.sh", string(common)+`
+		ceph_as() { ceph "$@"; }
+		wait_for() { [ "$2" != `+step+` ] || "$2"; }
+		restart_on_new_secret() { exit; }`)
+	n.write("settings", "placement_name=m\nplacement_id=1\naddress="+address+"\n")
+	for _, program := range []string{"mkdir", "rm", "touch", "ceph-mon"} {
+		n.stub(program, "")
+	}
+	return n
+}
+
+func TestEmptyCephMonitorSaysThatItHasNoData(t *testing.T) {
+	n := newMonitorNode(t, "10.0.0.1", "create_store")
+	n.stub("ceph", "exit 1")
+	calls := n.run("ceph-mon/mon.sh", "run")
+	for _, want := range []string{"it has no data", `see "Recover Ceph"`} {
+		if !strings.Contains(calls, want) {
+			t.Errorf("want %q in:\n%s", want, calls)
+		}
+	}
+}

@@ -11,6 +11,7 @@ socket=/run/ceph/ceph-mon.$name.asok
 admin_keyring=/etc/ceph/ceph.client.admin.keyring
 user_warnings=/run/muster-$name.warnings
 recovering=/run/muster-$name.recover
+guide='see "Recover Ceph" in the documentation'
 
 cluster() { ceph_as client.admin "$@"; }
 
@@ -44,7 +45,8 @@ create_store() {
 		echo "creating a new cluster"
 		monmaptool --create --fsid "$(cat /proc/sys/kernel/random/uuid)" --addv "$name" "[v2:$address:3300,v1:$address:6789]" "$new/map"
 	else
-		cluster mon getmap -o "$new/map" || no "waiting for a quorum to join; a new cluster is created only at the first start of the first monitor, while no manager or OSD is placed"
+		cluster mon getmap -o "$new/map" ||
+			no "it has no data, and is waiting for a quorum to join; no new cluster is created, so if all monitors have lost their data, $guide"
 		members=$(monmaptool --print "$new/map")
 		! echo "$members" | grep -qF "v2:$address:3300/" || no "waiting until the previous monitor at $address is forgotten"
 	fi
@@ -119,7 +121,7 @@ warnings() {
 	if checks=$(read_as client.admin health 2>/dev/null); then
 		echo "$checks" | jq '.[0]' | jq -r -f "$here/health.jq"
 	elif ! ask_daemon "$socket" mon_status | grep -qE '"state": *"(leader|peon)"'; then
-		yes "error NO_QUORUM the monitors have no quorum, or cannot be reached; bring them back, or see \"Recover Ceph\" in the documentation"
+		yes "error NO_QUORUM the monitors have no quorum, or cannot be reached; bring them back, or $guide"
 	elif [ ! -s "$user_warnings" ]; then
 		no "Ceph has not answered"
 	fi
