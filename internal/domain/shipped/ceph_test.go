@@ -107,6 +107,34 @@ func newMonitorNode(t *testing.T, address, step string) stubbedNode {
 	return n
 }
 
+func TestCephMonitorFollowsItsAddress(t *testing.T) {
+	const inject = "--inject-monmap"
+	for _, c := range []struct {
+		name, inMap, address, ip, ceph, want string
+		moves                                bool
+	}{
+		{name: "unchanged", inMap: "10.0.0.1", address: "10.0.0.1"},
+		{name: "unchanged IPv6", inMap: "[fd00::1]", address: "fd00::1"},
+		{name: "the node still has the old address", inMap: "10.0.0.1", address: "10.0.1.1", ip: "echo eth0"},
+		{name: "moved", inMap: "10.0.0.1", address: "10.0.1.1", moves: true, want: "mon set-addrs m-1 [v2:10.0.1.1:3300,v1:10.0.1.1:6789]"},
+		{name: "no quorum", inMap: "10.0.0.1", address: "10.0.1.1", ceph: "exit 1", want: "give this node 10.0.0.1 again"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			n := newMonitorNode(t, c.address, "follow_address")
+			n.stub("ip", c.ip)
+			n.stub("ceph", c.ceph)
+			n.stub("monmaptool", "echo '0: [v2:"+c.inMap+":3300/0,v1:"+c.inMap+":6789/0] mon.m-1'; echo '1: [v2:10.0.0.2:3300/0] mon.m-11'")
+			calls := n.run("ceph-mon/mon.sh", "run")
+			if strings.Contains(calls, inject) != c.moves {
+				t.Errorf("want a new map: %t; got:\n%s", c.moves, calls)
+			}
+			if !strings.Contains(calls, c.want) {
+				t.Errorf("want %q in:\n%s", c.want, calls)
+			}
+		})
+	}
+}
+
 func TestEmptyCephMonitorSaysThatItHasNoData(t *testing.T) {
 	n := newMonitorNode(t, "10.0.0.1", "create_store")
 	n.stub("ceph", "exit 1")

@@ -85,6 +85,23 @@ drop_others() {
 	rm "$store/map"
 }
 
+# follow_address moves the monitor to its node's new address, because it listens only at the one in its map.
+# The others must change their map first, or they would ignore it.
+follow_address() {
+	offline --extract-monmap "$store/map"
+	old=$(monmaptool --print "$store/map" | sed -n "s/^[0-9]*: \[v2:\(.*\):3300\/.* mon\.$name\$/\1/p" | tr -d '[]')
+	rm "$store/map"
+	address=$(setting address)
+	[ -n "$old" ] && [ "$old" != "$address" ] || return 0
+	[ -z "$(ip -o address show to "$old")" ] || return 0 # the old address still works
+	case $address in *:*) address="[$address]" ;; esac
+	cluster mon set-addrs "$name" "[v2:$address:3300,v1:$address:6789]" ||
+		no "cannot move to $address: the other monitors have no quorum, or cannot be reached; bring them back, or give this node $old again"
+	cluster mon getmap -o "$store/map"
+	offline --inject-monmap "$store/map"
+	rm "$store/map"
+}
+
 run() {
 	mkdir -p "$state"
 	rm -f "$state/in-quorum"
@@ -94,6 +111,7 @@ run() {
 		rm "$recovering"
 		drop_others
 	fi
+	wait_for "$state/reason" follow_address
 	# Monitors with different keys cannot form a quorum, so all restart at the same time.
 	restart_on_new_secret "$(digest secret)"
 	write_monitor_keyring "$store/keyring"
