@@ -249,6 +249,9 @@ func (a *applier) applyAndReport(r *resource.Resource, ref resource.Ref, dirs ma
 	if err := a.recordNotCreated(ref, entryBefore); err != nil {
 		return err
 	}
+	if err := a.checkMountedDisk(r, line); err != nil {
+		line = failedLine("%v", err)
+	}
 	line.Ref = ref
 	if err := a.reportJointChange(r, &line); err != nil {
 		return err

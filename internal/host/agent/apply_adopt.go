@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"fmt"
 
 	"muster.internal/api/resource"
@@ -72,6 +73,31 @@ func (a *applier) unmanagedLine(r *resource.Resource, current, want resource.Sta
 		line.Reason = err.Error()
 	}
 	return line
+}
+
+// checkMountedDisk returns an error if the agent leaves the disk r alone, as the report line says, although
+// another file system is mounted at its path. What depends on the disk would otherwise use that file system.
+func (a *applier) checkMountedDisk(r *resource.Resource, line resource.Line) error {
+	if r.Disk == nil || line.Outcome != resource.OutcomeKept {
+		return nil
+	}
+	if o, _ := a.ledger.Get(r.Ref()); o.Resolved == resource.ResolveKeep {
+		return nil // an operator has accepted that file system
+	}
+	current, err := a.machine.Read(r.Ref())
+	if err != nil {
+		return err
+	}
+	if current[resource.FieldID] == r.Disk.ID {
+		return nil
+	}
+	return OtherMountError(r.Disk.Path, current)
+}
+
+// OtherMountError explains that the file system with the given state is mounted in place of a declared disk.
+func OtherMountError(path string, current resource.State) error {
+	return fmt.Errorf("something else is mounted at %s: %s %s on %s; unmount it, or declare another path", path,
+		current[resource.FieldFilesystem], cmp.Or(current[resource.FieldID], "unknown"), cmp.Or(current[resource.FieldIdentity], "unknown"))
 }
 
 // adoptionRemedy returns the advice for the report line of a resource that the agent does not own.

@@ -97,7 +97,7 @@ func TestDiskAlreadyMounted(t *testing.T) {
 		outcome, gone string
 	}{
 		"as declared":             {func(resource.State) {}, "ok", "unmounted"},
-		"another":                 {func(s resource.State) { s["id"] = "x" }, "kept", ""},
+		"another":                 {func(s resource.State) { s["id"] = "x" }, "failed", ""},
 		"replaced before removal": {nil, "ok", "forgotten"},
 		"gone before removal":     {nil, "ok", "unmounted"},
 	} {
@@ -127,6 +127,29 @@ func TestDiskAlreadyMounted(t *testing.T) {
 		}
 		if err != nil || did != c.gone || (m.resources["disk:/srv/d"] == nil) != (did == "unmounted") {
 			t.Errorf("%s: removed: %+v %v", name, r, err)
+		}
+	}
+}
+
+// Nothing that depends on a disk is applied while another file system is mounted in its place.
+func TestOtherMountBlocksDependents(t *testing.T) {
+	for _, adopt := range []bool{false, true} {
+		d, err := resource.Parse("d", []byte(onDisk))
+		if err != nil {
+			t.Fatal(err)
+		}
+		d.Resources[0].Adopt = adopt
+		m, l := newFake(), newLedger(&powerSupply{1 << 30})
+		m.resources["disk:/srv/d"] = resource.State{"type": "disk", "id": "x", "identity": "wwn 2", "filesystem": "ext4"}
+		r, err := Apply(Work{Declaration: &d}, m, l)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if line := r.Lines[0]; line.Outcome != resource.OutcomeFailed || !strings.Contains(line.Reason, "ext4 x on wwn 2") {
+			t.Errorf("adopt = %t: %+v", adopt, line)
+		}
+		if got := strings.Join(m.log, ", "); strings.Contains(got, "objects") || !strings.Contains(got, "service:other.service") {
+			t.Errorf("adopt = %t: the changes are %s", adopt, got)
 		}
 	}
 }

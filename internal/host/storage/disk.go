@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -16,6 +15,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/safepath"
 	"muster.internal/internal/host/tool"
@@ -227,8 +227,7 @@ func (k *DiskDriver) keepMount(want *resource.DataDisk, current resource.State) 
 	}
 	id, filesystem := current[resource.FieldID], current[resource.FieldFilesystem]
 	if !d.IsNamedBy(want.Identity) || id != want.ID || filesystem != want.Filesystem {
-		return fmt.Errorf("something else is mounted at %s: %s %s on %s",
-			want.Path, filesystem, cmp.Or(id, "unknown"), cmp.Or(current[resource.FieldIdentity], "unknown"))
+		return agent.OtherMountError(want.Path, current)
 	}
 	if want.Encrypted && current[resource.FieldEncrypted] != resource.Yes {
 		return errors.New("the disk was formatted without encryption, and cannot be encrypted in place; " +
