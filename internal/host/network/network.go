@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -30,7 +31,8 @@ type Host struct {
 	// Settle is how long links, LACP and DHCP may take after a change or a boot.
 	Settle time.Duration
 
-	fakeKernel func() kernel // in tests
+	fakeKernel func() kernel                                                       // in tests
+	fakeProbe  func(device string, addresses []netip.Addr) map[netip.Addr][]string // in tests
 }
 
 // A manager is a service that configures interfaces from files.
@@ -270,7 +272,12 @@ func (h *Host) Put(n *resource.Network) error {
 	if err := h.switchTo(k, old, r); err != nil {
 		return err
 	}
-	return h.await(r)
+	if err := h.await(r); err != nil {
+		return err
+	}
+	// This check comes after the change, because a new VLAN or bond cannot be asked earlier, and because it
+	// must not block a revert.
+	return h.checkNewAddresses(k, n)
 }
 
 // identify fills in r.MACs, r.NICs and r.FormerMACs from the kernel's interfaces. The network

@@ -87,6 +87,7 @@ type testHost struct {
 func newTestHost(t *testing.T, running string) *testHost {
 	h := &testHost{Host: Host{Root: t.TempDir()}, edit: strings.NewReplacer()}
 	h.fakeKernel = func() kernel { return bondedKernel(h.edit) }
+	h.fakeProbe = func(string, []netip.Addr) map[netip.Addr][]string { return nil }
 	h.Run = func(command ...string) (string, error) {
 		switch {
 		case command[1] != "is-active":

@@ -1,0 +1,63 @@
+package network
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"muster.internal/internal/host/hosttest"
+)
+
+func TestAddressOfAnotherMachineFailsTheChange(t *testing.T) {
+	const other, own = "02:00:00:00:00:50", "52:54:00:77:00:01"
+	ip := netip.MustParseAddr("10.20.0.11")
+	for name, c := range map[string]struct {
+		answers     map[netip.Addr][]string
+		isOld, fail bool
+	}{
+		"unused":                {},
+		"in use":                {answers: map[netip.Addr][]string{ip: {other}}, fail: true},
+		"another NIC answers":   {answers: map[netip.Addr][]string{ip: {own}}},
+		"a proxy answers":       {answers: map[netip.Addr][]string{ip: {other}, unusedAddress: {other}}},
+		"the address was there": {answers: map[netip.Addr][]string{ip: {other}}, isOld: true},
+	} {
+		h := newTestHost(t, networkd.unit)
+		h.fakeProbe = func(string, []netip.Addr) map[netip.Addr][]string { return c.answers }
+		h.fakeKernel = func() kernel {
+			k := bondedKernel(h.edit)
+			if len(h.commands) == 0 && !c.isOld {
+				k.named("storage").addresses = nil
+			}
+			return k
+		}
+		err := h.Put(parse(t))
+		if (err != nil) != c.fail {
+			t.Errorf("%s: %v", name, err)
+		}
+		if err != nil && !strings.Contains(err.Error(), other) {
+			t.Errorf("%s: the error does not name the other machine: %v", name, err)
+		}
+	}
+}
+
+func TestProbeForReal(t *testing.T) {
+	hosttest.RequirePrograms(t, "ip")
+	if !hosttest.InNamespaces(t, syscall.CLONE_NEWNET, func() {}, func() {}) {
+		return
+	}
+	hosttest.Sh(t, `
+		ip link add name nic type veth peer name far address 02:00:00:00:00:50
+		ip link set dev nic up
+		ip link set dev far up
+		ip address add 10.1.0.50/24 dev far`)
+	used := netip.MustParseAddr("10.1.0.50")
+	answers, err := new(Host).probe("nic", []netip.Addr{used, used.Next()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(answers) != 1 || !slices.Contains(answers[used], "02:00:00:00:00:50") {
+		t.Errorf("the answers are %v", answers)
+	}
+}
