@@ -15,7 +15,7 @@ func (d *Driver) ReadGroup(name string) (resource.State, error) {
 		return nil, err
 	}
 	if row == nil {
-		return nil, nil
+		return nil, d.checkNotInDirectory(resource.NewRef(resource.KindGroup, name))
 	}
 	return resource.State{resource.FieldType: string(resource.KindGroup), resource.FieldGID: row[passwd.IDColumn]}, nil
 }

@@ -54,7 +54,7 @@ func (d *Driver) ReadUser(name string) (resource.State, error) {
 		return nil, err
 	}
 	if u == nil {
-		return nil, nil
+		return nil, d.checkNotInDirectory(resource.NewRef(resource.KindUser, name))
 	}
 	if err := d.groups.Load(); err != nil {
 		return nil, err
@@ -407,6 +407,10 @@ func (d *Driver) RemoveUser(name string) error {
 	}
 	if err != nil {
 		return err
+	}
+
+	if isResolved(resource.NewRef(resource.KindUser, name)) {
+		d.Remarks.Add(name, "a directory service, such as LDAP, also has this user, who may still log in")
 	}
 
 	// userdel also deletes the group of the same name. Create that group again if others need it.

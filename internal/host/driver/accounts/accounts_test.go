@@ -1,0 +1,35 @@
+package accounts
+
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/host/passwd"
+)
+
+// The driver is given empty account files, so that root looks like an account of a directory service.
+func TestAccountOfDirectoryServiceIsNotAbsent(t *testing.T) {
+	hosttest.RequirePrograms(t, "getent")
+	empty := t.TempDir() + "/empty"
+	if err := os.WriteFile(empty, nil, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	d := New(t.TempDir(), &passwd.Cache{File: empty}, &passwd.Cache{File: empty})
+	if _, err := d.ReadUser("root"); err != nil {
+		t.Errorf("a user that is no longer declared cannot be released: %v", err)
+	}
+	for name, exists := range map[string]bool{"root": true, "no-such-account": false, "0": false} {
+		d.Expect(&resource.Declaration{Resources: []resource.Resource{
+			{User: &resource.User{Name: name}, Absent: true}, {Group: &resource.Group{Name: name}, Absent: true},
+		}})
+		for _, read := range []func(string) (resource.State, error){d.ReadUser, d.ReadGroup} {
+			_, err := read(name)
+			if refused := err != nil && strings.Contains(err.Error(), "directory service"); refused != exists {
+				t.Errorf("%s: %v", name, err)
+			}
+		}
+	}
+}
