@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"muster.internal/api/resource"
 )
 
 // runJob runs one systemd job on a unit and waits for the result. The argument verb is "start", "stop",
@@ -47,6 +49,35 @@ func (s *Driver) runJob(name, verb string, busMethod func(context.Context, strin
 		return nil
 	}
 	return u.jobError(name, verb, result)
+}
+
+// isStarting reports whether the commands that start a service are running.
+func (u *unit) isStarting() bool {
+	return u.active == "activating" && strings.HasPrefix(u.sub, "start")
+}
+
+// isStartOutdated reports whether u is starting, and its unit file, a drop-in, or a file in its restart_on or
+// reload_on has changed since it began.
+func (s *Driver) isStartOutdated(u *unit) bool {
+	if !u.isStarting() {
+		return false
+	}
+	files := slices.Clone(u.files)
+	if r := s.declarationOf(u); r != nil {
+		for _, ref := range r.Triggers() {
+			if ref.Kind() == resource.KindFile {
+				files = append(files, ref.Key())
+			}
+		}
+	}
+	return slices.ContainsFunc(files, func(file string) bool {
+		// Generated units are written anew at each reload, so their times mean nothing.
+		if strings.HasPrefix(file, "/run/systemd/generator") {
+			return false
+		}
+		var st unix.Stat_t
+		return unix.Stat(file, &st) == nil && time.Unix(st.Ctim.Unix()).After(u.enteredAt)
+	})
 }
 
 // awaitSettled returns the state of a unit after a job with the given result, or nil if the unit is gone.

@@ -28,6 +28,9 @@ const (
 	// jobTimeout is the time limit for starting or stopping a unit. Most units have a
 	// shorter timeout of their own, which systemd reports.
 	jobTimeout = 10 * time.Minute
+	// overdueAfter is the age at which a start is no longer waited for. It is less than jobTimeout, because a
+	// unit begins to start some time after it is asked to.
+	overdueAfter = jobTimeout / 2
 	// startWatchTime is how long a unit is watched after it starts, since many programs
 	// fail right after starting.
 	startWatchTime = 500 * time.Millisecond
@@ -134,7 +137,9 @@ type unit struct {
 	exitCode, exitStatus  int32
 	restarts              uint32 // how often systemd has restarted the unit since its last explicit start
 	uptime                time.Duration
-	unmet                 string // the failed condition that made systemd skip the last start
+	files                 []string  // the unit file and its drop-ins
+	enteredAt             time.Time // when the unit entered its present state
+	unmet                 string    // the failed condition that made systemd skip the last start
 }
 
 // exitedCode is CLD_EXITED, the value of ExecMainCode for a program that exited by itself. ExecMainStatus
@@ -171,6 +176,11 @@ func (s *Driver) readUnit(name string) (*unit, error) {
 	u.lostDaemon = hasLostDaemon(func(name string) string { return fmt.Sprint(all[name]) })
 	u.restarts, _ = all["NRestarts"].(uint32)
 	_, u.uptime = activeSince(all)
+	_, age := readTimestamp(all, "StateChangeTimestampMonotonic")
+	u.enteredAt = time.Now().Add(-age)
+	fragment, _ := all["FragmentPath"].(string)
+	dropIns, _ := all["DropInPaths"].([]string)
+	u.files = append(dropIns, fragment)
 	u.exitCode, _ = all["ExecMainCode"].(int32)
 	u.exitStatus, _ = all["ExecMainStatus"].(int32)
 	if tried, _ := all["ConditionTimestamp"].(uint64); tried != 0 && all["ConditionResult"] == false {
@@ -204,11 +214,16 @@ func dependents(properties map[string]any) (names []string) {
 // activeSince returns how long after the boot the unit with these D-Bus properties last became active,
 // and how long ago that is.
 func activeSince(properties map[string]any) (startedAt, uptime time.Duration) {
+	return readTimestamp(properties, "ActiveEnterTimestampMonotonic")
+}
+
+// readTimestamp returns the monotonic timestamp in the named D-Bus property, and its age.
+func readTimestamp(properties map[string]any, name string) (sinceBoot, age time.Duration) {
 	var now unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) // cannot fail
-	micros, _ := properties["ActiveEnterTimestampMonotonic"].(uint64)
-	startedAt = time.Duration(micros) * time.Microsecond
-	return startedAt, time.Duration(now.Nano()) - startedAt
+	micros, _ := properties[name].(uint64)
+	sinceBoot = time.Duration(micros) * time.Microsecond
+	return sinceBoot, time.Duration(now.Nano()) - sinceBoot
 }
 
 // firstUnmetCondition returns the first failed condition, in unit file syntax. systemd

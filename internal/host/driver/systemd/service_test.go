@@ -4,10 +4,12 @@ import (
 	"errors"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -44,6 +46,7 @@ func TestServicesInside(t *testing.T) {
 	defer s.Close()
 	t.Run("life", func(t *testing.T) { testServiceLifecycle(t, s) })
 	t.Run("changed unit file", func(t *testing.T) { changedUnit(t, s) })
+	t.Run("stuck start", func(t *testing.T) { testStuckStart(t, s) })
 	t.Run("refused", func(t *testing.T) { refusedUnits(t, s) })
 	t.Run("socket", func(t *testing.T) { testSocketUnit(t, s) })
 	t.Run("pause", func(t *testing.T) { testPausedUnit(t, s) })
@@ -116,6 +119,39 @@ func pidOf(t *testing.T, s *Driver) uint32 {
 	}
 	pid, _ := p.Value.Value().(uint32)
 	return pid
+}
+
+// A corrected unit takes over from a start that never ends.
+func testStuckStart(t *testing.T, s *Driver) {
+	writeUnit(t, "stuck.service", "[Service]\nType=oneshot\nExecStart=/bin/sleep 1000"+installSection)
+	if out, err := exec.Command("systemctl", "start", "--no-block", "stuck.service").CombinedOutput(); err != nil {
+		t.Fatal(err, string(out))
+	}
+	// The clock of file times is coarse, so write the correction until it counts as later than the start.
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
+		u, err := s.readUnit("stuck.service")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if s.isStartOutdated(u) {
+			break
+		}
+		if time.Now().After(deadline) {
+			t.Fatalf("the start does not count as outdated: %+v", u)
+		}
+		if u.isStarting() {
+			writeUnit(t, "stuck.service", "[Service]\nExecStart=/bin/sleep 1000"+installSection)
+		}
+	}
+	declare(t, s, "stuck.service", true, true)
+	declare(t, s, "stuck.service", false, false)
+}
+
+func TestOverdueStartIsNotAwaitedAgain(t *testing.T) {
+	u := &unit{id: "a.service", active: "activating", sub: "start", enteredAt: time.Now().Add(-jobTimeout)}
+	if err := New().start(u); err == nil || !strings.Contains(err.Error(), "a.service is still starting") {
+		t.Error(err)
+	}
 }
 
 // systemd rereads a unit file only on reload.
