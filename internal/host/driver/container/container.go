@@ -41,15 +41,20 @@ const (
 
 // Driver manages container resources.
 type Driver struct {
-	sockets []string
-	pulled  pulledImages
-	cached  *engine
+	sockets  []string
+	pulled   pulledImages
+	cached   *engine
+	firewall firewall
 }
 
 // New returns a driver for an agent with the given state directory. It connects to the runtime
 // when it first needs to.
 func New(stateDir string) *Driver {
-	return &Driver{sockets: engineSockets, pulled: pulledImages(filepath.Join(stateDir, "pulled-images"))}
+	return &Driver{
+		sockets:  engineSockets,
+		pulled:   pulledImages(filepath.Join(stateDir, "pulled-images")),
+		firewall: firewall{dir: "/run", list: listRules},
+	}
 }
 
 func (c *Driver) findRuntime() (*engine, error) {
@@ -112,6 +117,8 @@ func (c *Driver) Read(name string) (resource.State, error) {
 	}
 	if failure := i.failure(time.Now()); failure != "" {
 		state[resource.FieldFailure] = failure
+	} else if i.isRunningOnBridge() && c.firewall.hasLostRules() {
+		state[resource.FieldFailure] = lostRulesReason
 	}
 	return state, nil
 }
