@@ -120,7 +120,8 @@ var managers = map[string]*manager{
 		markAutomatic: [][]string{{"apt-mark", "auto"}},
 		markManual:    [][]string{{"apt-mark", "manual"}},
 		state: append(timerFiles("apt-daily-upgrade"), "var/lib/dpkg/status", "var/lib/dpkg/updates", "var/lib/apt/lists",
-			"etc/apt/preferences", "etc/apt/preferences.d/*", "etc/apt/apt.conf", "etc/apt/apt.conf.d/*"),
+			"etc/apt/preferences", "etc/apt/preferences.d/*", "etc/apt/apt.conf", "etc/apt/apt.conf.d/*",
+			"etc/apt/sources.list", "etc/apt/sources.list.d/*"),
 
 		argument:    equalsArgument,
 		fetchFailed: `(?m)^[WE]: Failed to fetch `,

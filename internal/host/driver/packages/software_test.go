@@ -139,6 +139,24 @@ func TestWatcherRefreshesDailyAndReportsChanges(t *testing.T) {
 	expect("on request", 25*time.Hour, true, 1)
 }
 
+func TestWatcherNoticesUnreadableSources(t *testing.T) {
+	t.Parallel()
+	p, root := newAptFixture(t)
+	packagetest.OfferDebs(t, root, "Package: tool\nVersion: 1")
+	w, now := &Watcher{driver: *p}, time.Now()
+	w.check(t.Context(), now)
+	if s := w.Take(); s == nil || !s.UpdatesChecked {
+		t.Fatalf("at first: %+v", s)
+	}
+	if err := os.WriteFile(root+"/etc/apt/sources.list", []byte("nonsense\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	w.check(t.Context(), now)
+	if s := w.Take(); s == nil || s.UpdatesChecked {
+		t.Errorf("after the sources broke: %+v", s)
+	}
+}
+
 // It is not parallel, because a process has one cancelBackground.
 func TestSilentMirrorDelaysNoChange(t *testing.T) {
 	p, root := newAptFixture(t)
