@@ -48,8 +48,14 @@ func RenameInDir(dir int, from, to string, flags uint) error {
 	return err
 }
 
-// ExplainWrite adds the likely cause to an "operation not permitted" error.
+// ExplainWrite adds the likely cause to an "operation not permitted" or "busy" error.
 func ExplainWrite(dir int, name string, err error) error {
+	if errors.Is(err, unix.EBUSY) {
+		var st unix.Statx_t
+		if unix.Statx(dir, name, unix.AT_SYMLINK_NOFOLLOW, 0, &st) == nil && st.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 {
+			return fmt.Errorf("it is a mount point (unmount it, or declare the source that findmnt shows): %w", err)
+		}
+	}
 	if !errors.Is(err, unix.EPERM) {
 		return err
 	}
