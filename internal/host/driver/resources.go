@@ -4,6 +4,7 @@ package driver
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"os/exec"
@@ -419,8 +420,9 @@ func (m *Resources) Done(a *resource.Action) (bool, error) {
 // Run runs an action.
 func (m *Resources) Run(a *resource.Action) error {
 	m.services.NoteCommand()
-	out, err := tool.Run(a.Command, a.TimeoutDuration(), nil)
-	return m.afterChange(tool.WithOutput(err, out))
+	out := &tool.Tail{Limit: 4096}
+	err := tool.RunDetached(context.Background(), out, a.Command, a.TimeoutDuration(), nil) // it may start a daemon
+	return m.afterChange(tool.WithOutput(err, out.WithFirstError()))
 }
 
 // Sync makes changes to names, owners and modes durable. File contents are synced when

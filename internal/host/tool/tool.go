@@ -33,36 +33,56 @@ func RunTo(out *Tail, command []string, timeout time.Duration, environment []str
 	return run(context.Background(), out, command, timeout, environment)
 }
 
-// RunDetached is like RunTo, for a command that must finish even if this process exits. It is still killed
-// when ctx ends. A command that writes to a closed pipe would be killed by SIGPIPE, so its output passes
-// through a relay process, which discards the output once this process is gone.
+// RunDetached is like RunTo, for a command that must finish even if this process exits, or that may start a
+// daemon. It is still killed when ctx ends. A process that writes to a closed pipe would be killed by SIGPIPE,
+// so the output passes through a relay process, which discards it once this process no longer reads it.
 func RunDetached(ctx context.Context, out *Tail, command []string, timeout time.Duration, environment []string) error {
-	source, sink, err := os.Pipe()
+	input, output, err := startRelay()
 	if err != nil {
 		return err
 	}
-	relayCtx, stopRelay := context.WithCancel(context.Background())
-	defer stopRelay()
-	// The first cat fails when this process exits, and the second then drains the pipe.
-	relay := Command(relayCtx, []string{"/bin/sh", "-c", "cat; exec cat >/dev/null"}, nil)
-	relay.Stdin, relay.Stdout = source, out
-	err = relay.Start()
-	source.Close()
-	if err != nil {
-		sink.Close()
-		return err
-	}
-	err = run(ctx, sink, command, timeout, environment)
-	sink.Close()
-	// The relay never ends by itself if the command has left a child running, such as a daemon.
-	killRelay := time.AfterFunc(outputWait, stopRelay)
-	defer killRelay.Stop()
-	_ = relay.Wait()
+	defer output.Close()
+	copied := make(chan struct{})
+	go func() {
+		defer close(copied)
+		_, _ = io.Copy(out, output) // it fails only at the deadline below
+	}()
+	err = run(ctx, input, command, timeout, environment)
+	input.Close()
+	// The output does not end if the command has left a child running, such as a daemon.
+	_ = output.SetReadDeadline(time.Now().Add(outputWait))
+	<-copied
 	return err
 }
 
-// outputWait is how long a command's children may keep its output open after it has ended.
-const outputWait = 5 * time.Second
+// startRelay starts a process that copies input to output, and discards it after output has been closed.
+// The process ends when the last writer has closed input.
+func startRelay() (input, output *os.File, err error) {
+	source, input, err := os.Pipe()
+	if err != nil {
+		return nil, nil, err
+	}
+	defer source.Close()
+	output, sink, err := os.Pipe()
+	if err != nil {
+		input.Close()
+		return nil, nil, err
+	}
+	defer sink.Close()
+	// The first cat fails when output is closed, and the second then drains the pipe.
+	relay := Command(context.Background(), []string{"/bin/sh", "-c", "cat; exec cat >/dev/null"}, nil)
+	relay.Stdin, relay.Stdout = source, sink
+	if err := relay.Start(); err != nil {
+		input.Close()
+		output.Close()
+		return nil, nil, err
+	}
+	go func() { _ = relay.Wait() }()
+	return input, output, nil
+}
+
+// outputWait is how long a command's children may keep its output open after it has ended. Tests shorten it.
+var outputWait = 5 * time.Second
 
 func run(ctx context.Context, out io.Writer, command []string, timeout time.Duration, environment []string) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)

@@ -1,0 +1,33 @@
+package tool
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+)
+
+func TestDaemonOutlivesItsDetachedCommand(t *testing.T) {
+	defer func(wait time.Duration) { outputWait = wait }(outputWait)
+	outputWait = 50 * time.Millisecond
+	dir := t.TempDir()
+	// The daemon writes more than the pipes hold, but only after RunDetached has returned.
+	const script = `cd "$0"; (while [ ! -e returned ] && [ -d "$0" ]; do sleep 0.01; done; head -c 1000000 /dev/zero; echo $? >new; mv new status) &`
+	if err := RunDetached(t.Context(), &Tail{Limit: 64}, []string{"sh", "-c", script, dir}, time.Minute, nil); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(dir, "returned"), nil, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+		status, err := os.ReadFile(filepath.Join(dir, "status"))
+		if err != nil {
+			continue
+		}
+		if string(status) != "0\n" {
+			t.Errorf("the daemon's write ended with status %s", status)
+		}
+		return
+	}
+	t.Fatal("the daemon's write is blocked")
+}
