@@ -1,6 +1,7 @@
 package host
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -37,6 +38,9 @@ func (n *linuxNode) patch(i api.PatchInstruction, d *resource.Declaration) api.P
 	defer debug.FreeOSMemory()      // the next instruction may be hours away
 	defer n.packages.Request(false) // report the packages as they are afterward
 	carryOut := func() api.PatchResult {
+		ctx, stopLogging := context.WithCancel(n.ctx)
+		defer stopLogging()
+		go packages.LogSlowScripts(ctx, n.Log)
 		return packages.New().StopWith(n.patches.Abandoned()).Patch(i, d, api.ParseImageRef(n.image).Name)
 	}
 	if i.Stage != api.PatchInstall || d == nil {
