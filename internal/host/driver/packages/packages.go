@@ -463,18 +463,27 @@ func summarize(out string) string {
 	for _, prefix := range []string{"E: ", "W: ", "error: ", "Error:", ":: ", "The following packages have "} {
 		out = strings.TrimPrefix(out, prefix)
 	}
-	// If a package's script has failed, the line before the problem is the script's last output. Add
-	// that line, because without a terminal apt does not write it to its own log.
-	const (
-		scriptFailed pattern = `script subprocess returned`
-		progress     pattern = `^(Setting up|Preparing to unpack|Unpacking|Removing|Processing triggers) `
-	)
-	before = strings.TrimSpace(before)
-	last := before[strings.LastIndexByte(before, '\n')+1:]
-	if last != "" && scriptFailed.matches(out) && !progress.matches(last) {
-		return shortLine(out) + ", after printing: " + shortLine(last)
+	// If a package's script has failed, its output comes just before the problem. Add that output,
+	// because without a terminal apt does not write it to its own log.
+	const scriptFailed pattern = `script subprocess returned`
+	if printed := lastScriptOutput(before); printed != "" && scriptFailed.matches(out) {
+		return shortLine(out) + ", after printing: " + printed
 	}
 	return shortLine(out)
+}
+
+// lastScriptOutput returns the end of what follows dpkg's last report of progress in out, as one line.
+func lastScriptOutput(out string) string {
+	const (
+		progress  = `(?m)^(Setting up|Installing new version|Preparing to unpack|Unpacking|Removing|Processing triggers) .*`
+		maxLength = 400
+	)
+	parts := regexp.MustCompile(progress).Split(out, -1)
+	text := strings.Join(strings.Fields(parts[len(parts)-1]), " ")
+	if len(text) > maxLength {
+		return "…" + strings.ToValidUTF8(text[len(text)-maxLength:], "")
+	}
+	return text
 }
 
 func shortLine(text string) string {

@@ -258,6 +258,13 @@ func TestAptPatchQuotesAFailedScript(t *testing.T) {
 	h.fail(api.PatchInstall, "error processing package app", "after printing: no such user")
 }
 
+func TestAptPatchQuotesTheCauseBeforeAScriptsAdvice(t *testing.T) {
+	t.Parallel()
+	h := newAptPatchHost(t, deb("app", "1"))
+	h.offer(deb("app", "2", "#!/bin/sh", "echo the disk is gone; echo; echo choose another; exit 1"))
+	h.fail(api.PatchInstall, "after printing: the disk is gone choose another")
+}
+
 func TestAptPatchFollowsFixedVersions(t *testing.T) {
 	t.Parallel()
 	h := newAptPatchHost(t, deb("a", "1", "Source: both"), deb("b", "2", "Source: both"), deb("c", "1"))
