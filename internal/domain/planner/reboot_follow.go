@@ -68,6 +68,7 @@ func (rr *rebootRollout) followReboot(entry *api.RolloutNode, n *node) {
 		rr.awaitRebootDelivery(entry, n)
 	}
 	if entry.Step == api.RebootRebooting && rr.hasReturned(entry, n) {
+		entry.Reboots = n.input.Boot.Completed // so that isLateReboot does not count this reboot again
 		rr.checkImage(entry, &n.input.Boot)
 	}
 	if entry.Step == api.RebootVerifying {
@@ -140,7 +141,7 @@ func (rr *rebootRollout) hasReturned(entry *api.RolloutNode, n *node) bool {
 			rr.rollout.Deadline(), entry.ID)
 	case hasNotGoneDown && rr.isOverdue(entry): // a power cycle would interrupt the work that the agent is waiting for
 		rr.fail(entry, "it did not return within %v, and is still connected from its earlier boot; "+
-			"its agent reboots once no package manager runs and nothing inhibits shutdown; see muster machine logs %s", rr.rollout.Deadline(), entry.ID)
+			"its agent is waiting for other work or cannot reboot, and muster machine logs %s gives the cause", rr.rollout.Deadline(), entry.ID)
 	case !returned && rr.isOverdue(entry):
 		rr.fail(entry, "it did not return within %v; check its screen and power-cycle it", rr.rollout.Deadline())
 	case !returned:
@@ -149,6 +150,17 @@ func (rr *rebootRollout) hasReturned(entry *api.RolloutNode, n *node) bool {
 		return true
 	}
 	return false
+}
+
+// isLateReboot reports whether the plain reboot for which a node has failed has taken place since then, or
+// is still up to its connected agent. n may be nil.
+func (rr *rebootRollout) isLateReboot(entry *api.RolloutNode, n *node) bool {
+	onlyReboots := rr.rollout.Patch == nil && entry.Image.Digest == ""
+	if n == nil || !onlyReboots {
+		return false
+	}
+	boot := &n.input.Boot
+	return n.isReachable() && (boot.Delivered || boot.Completed > entry.Reboots)
 }
 
 // checkImage begins the verification of a node that has returned, unless it booted the wrong image.

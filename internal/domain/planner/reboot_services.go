@@ -100,6 +100,10 @@ func (rr *rebootRollout) retry(entry *api.RolloutNode, n *node) {
 		rr.setStep(entry, api.RebootVerifying, "")
 		return
 	}
+	if rr.isLateReboot(entry, n) { // a new turn would reboot the node twice
+		rr.setStep(entry, api.RebootRebooting, "")
+		return
+	}
 	rr.setStep(entry, api.RebootPending, "")
 }
 

@@ -178,6 +178,26 @@ func TestRebootResumeAndUndo(t *testing.T) {
 	u.expect(api.RolloutCompleted, "done done unchanged")
 }
 
+func TestResumeDoesNotRepeatALateReboot(t *testing.T) {
+	for _, resumesFirst := range []bool{false, true} {
+		u := newUpgrade(t, 1, eachNode)
+		r := &u.target.Rollouts[len(u.target.Rollouts)-1]
+		r.Image, r.Nodes[0].Image = api.ImageRef{}, api.ImageRef{}
+		u.expect(api.RolloutProgressing, "rebooting")
+		u.settle(30 * time.Minute)
+		u.expect(api.RolloutHalted, "failed")
+		if resumesFirst {
+			u.raise(lifecycle.ResumeRollout)
+			u.expect(api.RolloutProgressing, "rebooting")
+			u.boot("n1", oldImage)
+		} else {
+			u.boot("n1", oldImage)
+			u.raise(lifecycle.ResumeRollout)
+		}
+		u.expect(api.RolloutCompleted, "done")
+	}
+}
+
 func TestRebootDefersDisconnectedNode(t *testing.T) {
 	u := newUpgrade(t, 3, eachNode)
 	u.node("n1").Disconnected = true
