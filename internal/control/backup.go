@@ -57,6 +57,10 @@ func Backup(ctx context.Context, cfg Config, file string, recipientKeys []age.Re
 	case err != nil:
 		return b.BackupSummary, fmt.Errorf("cannot back up to %s: %w", file, err)
 	}
+	err = keepOwner(cfg.Dir, func() error { return backup.RecordMount(cfg.Dir, filepath.Dir(file)) })
+	if err != nil {
+		b.Warnings = append(b.Warnings, "the next backup cannot check that its disk is mounted: "+err.Error())
+	}
 	if len(b.Missing) > 0 {
 		return b.BackupSummary, nil
 	}
@@ -106,6 +110,9 @@ func (b *backupJob) run(ctx context.Context, file string, keep time.Duration) (e
 	// not open it yet: that can fail on a full disk, where pruning is what frees the space.
 	if db.IsMissingFile(b.cfg.storeURL()) {
 		return db.ErrNoDatabase
+	}
+	if err := backup.CheckMounted(b.cfg.Dir, filepath.Dir(file)); err != nil {
+		return err
 	}
 	if b.origin, err = describeOrigin(b.cfg.Dir); err != nil {
 		return err
