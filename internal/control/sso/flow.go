@@ -117,7 +117,7 @@ func (c *Client) Finish(ctx context.Context, r api.FinishSSORequest) (Identity, 
 		if err != nil {
 			return redeemError(err)
 		}
-		id, err = c.identify(ctx, p, token, pending.Nonce)
+		id, err = c.identify(ctx, token, pending.Nonce)
 		return err
 	})
 	return id, err

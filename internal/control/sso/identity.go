@@ -27,7 +27,13 @@ const maxSubjectBytes = 255
 // identify verifies the ID token and combines its claims with those from the UserInfo
 // endpoint, because providers differ in where they put groups. nonce is empty in the
 // device flow.
-func (c *Client) identify(ctx context.Context, p *provider, token *oauth2.Token, nonce string) (Identity, error) {
+func (c *Client) identify(ctx context.Context, token *oauth2.Token, nonce string) (Identity, error) {
+	// The cached provider would accept a key that has been withdrawn, and reject a new signing algorithm.
+	// Only a login that the provider has approved gets here, so strangers cannot cause these requests.
+	p, err := c.discover(ctx)
+	if err != nil {
+		return Identity{}, providerError("discovery", err)
+	}
 	raw, _ := token.Extra("id_token").(string)
 	idToken, err := p.Verifier(&oidc.Config{ClientID: c.cfg.ClientID, Now: c.now}).Verify(ctx, raw)
 	if err != nil {
