@@ -4,13 +4,16 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"crypto/x509"
 	"encoding/hex"
 	"encoding/json"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -189,7 +192,38 @@ func (a *App) ResolveConnectionFor(login bool) (Connection, error) {
 	case saved.URL == c.URL && saved.CA != "":
 		c.CA = []byte(saved.CA)
 	}
+	usesEnvironmentKey := !login && a.keyFile == "" && getenv("MUSTER_KEY") != ""
+	if usesEnvironmentKey {
+		return c, a.checkKeyDestination(c, getenv("MUSTER_URL"))
+	}
 	return c, nil
+}
+
+// checkKeyDestination returns an error if c could send MUSTER_KEY to another control plane than the one
+// at keyURL, which is the value of MUSTER_URL.
+func (a *App) checkKeyDestination(c Connection, keyURL string) error {
+	keyURL = strings.TrimRight(strings.TrimSpace(keyURL), "/")
+	isListed := c.URL == keyURL || slices.Contains(strings.Split(keyURL, ","), c.URL)
+	if keyURL == "" || isListed {
+		return nil
+	}
+	// With a control plane's own CA in MUSTER_CA, TLS admits only the replicas of that control plane.
+	usesEnvironmentCA := a.caFlag == "" && a.Getenv("MUSTER_CA") != ""
+	if usesEnvironmentCA && isControlPlaneCA(c.CA) {
+		return nil
+	}
+	return Usagef("MUSTER_KEY is set for %s, so it is not sent to %s: pass --key-file, unset MUSTER_KEY, or change MUSTER_URL", keyURL, c.URL)
+}
+
+// isControlPlaneCA reports whether PEM certificates begin with a CA that musterd created. Any other CA
+// may have signed the certificates of several control planes.
+func isControlPlaneCA(certificates []byte) bool {
+	block, _ := pem.Decode(certificates)
+	if block == nil {
+		return false
+	}
+	ca, err := x509.ParseCertificate(block.Bytes)
+	return err == nil && strings.HasPrefix(ca.Subject.CommonName, api.CANamePrefix)
 }
 
 // readKey reads the credential from --key-file. Errors never include the file's
