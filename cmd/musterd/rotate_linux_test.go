@@ -169,7 +169,8 @@ func rotateKeys(t *testing.T, away bool) {
 	}
 	oldIdentity := node.identity()
 
-	s.run(steps[0] + steps[1] + steps[2])
+	const addBlankLine = "echo >>\"$DIR/master.key\"\n" // as an editor may do when the file is copied
+	s.run(steps[0] + addBlankLine + steps[1] + steps[2])
 	if out, err := s.try(`musterd key create --scope full --dir "$DIR" --master-key-file old.key`); err == nil || !strings.Contains(out, "another master key") {
 		t.Errorf("the old master key: %v\n%s", err, out)
 	}
