@@ -194,6 +194,12 @@ func findLastDisks(from db.Querier, m *store.Machine) (attached []disklayout.Att
 		return nil, nil, err
 	}
 	attached = disklayout.Recognize(h.Disks, records)
+	for i, d := range attached {
+		// The agent erases only a disk that reports the approved identity, which a drive whose WWN has changed does not.
+		if d.Unusable == "" && !d.AnswersTo(d.Identity()) {
+			attached[i].KnownAs = ""
+		}
+	}
 	for _, r := range records {
 		wasInUse := r.State == api.DiskInService || (m.HasLeft() && r.Policy == api.DiskPolicyExpunged)
 		matchesRecord := func(a disklayout.Attached) bool { return a.Record.ID == r.ID || r.Disk.Matches(a.Disk) }

@@ -56,6 +56,7 @@ func Recognize(reported []api.HardwareDisk, records []api.NodeDisk) []Attached {
 	}
 
 	// Match each record. A newer record replaces an older one, unless the older one is in service.
+	var unmatched []api.NodeDisk
 	for _, r := range records {
 		var matches []*Attached
 		for _, d := range byIdentity[r.Disk.Identity()] {
@@ -72,14 +73,45 @@ func Recognize(reported []api.HardwareDisk, records []api.NodeDisk) []Attached {
 			continue
 		}
 		if len(matches) == 0 {
-			if i := slices.IndexFunc(all, func(d Attached) bool { return d.isRemnantOf(r.Disk) }); i >= 0 {
-				all[i].Record = r
-				matches = []*Attached{&all[i]}
-			}
+			unmatched = append(unmatched, r)
 		}
 		assignIdentity(r, matches)
 	}
+
+	// Only a disk that no record has claimed by its identity may be recognized by its serial number.
+	for _, r := range unmatched {
+		if i := indexBySerial(all, r.Disk); i >= 0 {
+			all[i].Record = r
+			assignIdentity(r, []*Attached{&all[i]})
+		}
+	}
 	return all
+}
+
+// SameDrive reports whether two disks have the same vendor, model and real serial number.
+func SameDrive(a, b api.Disk) bool {
+	return a.RealSerial() != "" && serialIdentity(a) == serialIdentity(b)
+}
+
+// indexBySerial returns the index of an adopted disk that no longer reports its identity, or -1.
+func indexBySerial(all []Attached, adopted api.Disk) int {
+	if i := slices.IndexFunc(all, func(d Attached) bool { return d.isRemnantOf(adopted) }); i >= 0 {
+		return i
+	}
+	// A new kernel or firmware can hide or reveal a drive's WWN. The namespaces of an NVMe drive share
+	// its serial number, so the disk must be the only one that has it.
+	onDrive := func(d Attached) bool { return SameDrive(adopted, d.Disk) }
+	i := slices.IndexFunc(all, onDrive)
+	if i < 0 || slices.ContainsFunc(all[i+1:], onDrive) {
+		return -1
+	}
+	d := all[i]
+	contradicts := d.Size != adopted.Size || d.RealWWN() != "" && adopted.RealWWN() != ""
+	// A pool reports its members under their present identities, so a member needs a record of that identity.
+	if contradicts || d.Record.State == api.DiskInService || HoldsPool(d.Disk) {
+		return -1
+	}
+	return i
 }
 
 // isRemnantOf reports whether d is the given adopted disk, which has failed and no longer reports a WWN.
@@ -89,7 +121,7 @@ func (d Attached) isRemnantOf(adopted api.Disk) bool {
 	if d.Unusable == "" || d.RealWWN() != "" || d.Record.State == api.DiskInService {
 		return false
 	}
-	return d.RealSerial() != "" && serialIdentity(d.Disk) == serialIdentity(adopted)
+	return SameDrive(d.Disk, adopted)
 }
 
 // assignIdentity gives the identity of a record to the disk that matches it. If several disks match,

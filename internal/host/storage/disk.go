@@ -116,7 +116,8 @@ func (k *DiskDriver) Read(at string) (resource.State, error) {
 		return s, err
 	}
 	// A disk can have several identities. Report the declared one, or it would look like another disk.
-	if declared, found := k.lastSeenOn(s[resource.FieldID]); found && d.IsNamedBy(declared.KnownAs) {
+	declared, found := k.lastSeenOn(s[resource.FieldID])
+	if found && (d.IsNamedBy(declared.KnownAs) || disklayout.SameDrive(declared, d)) {
 		s[resource.FieldIdentity] = declared.KnownAs
 	}
 	return s, nil
@@ -200,7 +201,7 @@ func (k *DiskDriver) Put(want *resource.DataDisk, current resource.State) error 
 	if want.Encrypted {
 		return k.putEncrypted(want)
 	}
-	d, f, err := openUnused(k.m.System, want.Identity, want.ID)
+	d, f, err := openUnused(k.m.System, k.currentIdentity(want), want.ID)
 	if errors.Is(err, errUnplugged) {
 		return missingDisk(want)
 	}
@@ -226,7 +227,7 @@ func (k *DiskDriver) keepMount(want *resource.DataDisk, current resource.State) 
 		return err
 	}
 	id, filesystem := current[resource.FieldID], current[resource.FieldFilesystem]
-	if !d.IsNamedBy(want.Identity) || id != want.ID || filesystem != want.Filesystem {
+	if !d.IsNamedBy(k.currentIdentity(want)) || id != want.ID || filesystem != want.Filesystem {
 		return agent.OtherMountError(want.Path, current)
 	}
 	if want.Encrypted && current[resource.FieldEncrypted] != resource.Yes {

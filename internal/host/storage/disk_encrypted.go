@@ -83,7 +83,7 @@ func (k *DiskDriver) putEncrypted(want *resource.DataDisk) error {
 	}
 	// While the disk is not mounted, a workload must not write unencrypted data into the mount point.
 	setImmutable(want.Path, true)
-	d, err := findDisk(k.m.System, want.Identity, want.ID)
+	d, err := findDisk(k.m.System, k.currentIdentity(want), want.ID)
 	if errors.Is(err, errUnplugged) {
 		return missingDisk(want)
 	}
@@ -148,7 +148,7 @@ func (k *DiskDriver) ensureOpen(want *resource.DataDisk, d api.Disk) error {
 // wasInterrupted is set because an earlier formatting did not finish. It reports whether it created the
 // volume, which then still needs a file system.
 func (k *DiskDriver) openVolume(want *resource.DataDisk, wasInterrupted bool) (created bool, err error) {
-	d, exclusive, err := openUnused(k.m.System, want.Identity, want.ID)
+	d, exclusive, err := openUnused(k.m.System, k.currentIdentity(want), want.ID)
 	if err != nil {
 		return false, err
 	}

@@ -95,6 +95,9 @@ func (m *DataDisks) findVolume(k resource.DataDisk) *volume {
 		return nil
 	}
 	d, err := findDisk(m.System, k.Identity, k.ID)
+	if errors.Is(err, errUnplugged) { // a drive whose WWN has changed is mounted all the same, and needs new keys too
+		_, d, err = m.mountedAt(k.Path)
+	}
 	if err != nil {
 		return nil
 	}

@@ -101,14 +101,31 @@ func (k *DiskDriver) lastSeenOn(id string) (d api.Disk, found bool) {
 	return d, err == nil
 }
 
+// currentIdentity returns the identity by which to find a declared disk. That is the declared identity, unless
+// the drive now reports another WWN or none, as after a change of its firmware or of the kernel's driver. The drive
+// must still have its serial number and the declared file system, so neither a copy nor a blank disk is taken for it.
+func (k *DiskDriver) currentIdentity(want *resource.DataDisk) string {
+	old, found := k.lastSeenOn(want.ID)
+	if !found || old.KnownAs != want.Identity {
+		return want.Identity
+	}
+	disks, _ := hardware.ReadDisks(k.m.Sys, k.m.Proc, k.m.Dev) // findDisk reports the error
+	if len(disksWithIdentity(disks, want.Identity)) > 0 {
+		return want.Identity
+	}
+	for _, d := range disks {
+		if disklayout.SameDrive(old, d) && holdsFilesystem(d, want.ID) {
+			return d.PreciseIdentity()
+		}
+	}
+	return want.Identity
+}
+
 // saveRecord records which disk holds a declared file system. The declaration names the disk by only one
 // identifier, its serial number or its WWN. With the record, the agent can notice a different disk that
-// shares that identifier. A disk that has no other identifier needs no record.
+// shares that identifier, and can find the same disk again after its WWN has changed.
 func (k *DiskDriver) saveRecord(want *resource.DataDisk, d api.Disk) error {
 	record := api.Disk{Vendor: d.Vendor, Model: d.Model, Serial: d.Serial, WWN: d.WWN, KnownAs: want.Identity}
-	if len(d.Identities()) < 2 && d.AnswersTo(want.Identity) {
-		return k.deleteRecord(want.ID)
-	}
 	if old, found := k.lastSeenOn(want.ID); found && reflect.DeepEqual(old, record) {
 		return nil
 	}

@@ -83,3 +83,25 @@ func TestSerialNumberFindsOnlyOneDisk(t *testing.T) {
 		t.Error("the other disk was written to")
 	}
 }
+
+func TestDiskIsFoundAfterItsWWNChanges(t *testing.T) {
+	const wwn = "naa.5000c500a1b2c3d4"
+	if !ownMounts(t) {
+		return
+	}
+	s := newDiskFixture(t)
+	a, blank := s.newDisk("a"), s.newDisk("blank")
+	d := s.declaredDisk("a", "a", "ext4")
+	d.Identity = "wwn " + wwn
+	for _, now := range []string{wwn, "nvme.8086-53344556-4449534b-00000001", "naa.5000c500a1b2c3d5", wwn} {
+		s.plugAs(a, now, "S4EV")
+		s.expect(now, s.put(d), "mounted")
+		s.expect(now+" again", s.put(d), "ok")
+		if err := unix.Unmount(d.Path, 0); err != nil { // as at a reboot
+			t.Fatal(err)
+		}
+	}
+	s.plugAs(a, "", "COPY")
+	s.plugAs(blank, "", "S4EV")
+	s.expect("a copy and a blank disk", s.put(d), "is missing")
+}
