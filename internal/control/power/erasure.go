@@ -28,6 +28,22 @@ func checkBootersKnowErasure(t *store.Tx, p powerTarget, action api.PowerAction)
 	return nil
 }
 
+// checkNoDiskIsBeingErased returns a conflict if the machine has begun to erase a disk. Until then, an
+// operator may switch the machine off to postpone its erasure.
+func (p powerTarget) checkNoDiskIsBeingErased(from db.Querier) error {
+	erasures, err := store.FindOpenErasures(from, p.registered.Node.ID)
+	if err != nil {
+		return err
+	}
+	for _, e := range erasures {
+		if e.State == api.ErasureRunning {
+			return api.Problemf(api.CodeConflict, "cannot cut the power of machine %s: disk %s is being erased, and would keep some of its data; "+
+				"wait for the erasure, or interrupt it with --now", p.name, e.Disk.Describe())
+		}
+	}
+	return nil
+}
+
 // applyPowerToErasure is called after the power operation o was carried out on the machine with the given
 // UUID. If the erasure of that machine is due, and an operator has switched the machine off, it stores the
 // operator's name in the erasure's KeptOffBy. Switching the machine on clears the name. The BMC's record

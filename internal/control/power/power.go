@@ -229,7 +229,13 @@ func (p powerTarget) checkAction(from db.Querier, o *api.PowerOperation) error {
 	if err := store.CheckWork(from, m, kind, "cut the power of machine "+p.name+" without --now"); err != nil {
 		return err
 	}
-	if o.Force || !p.isWorking() {
+	if o.Force {
+		return nil
+	}
+	if p.erasing && o.RequestedBy != api.SystemCaller.String() {
+		return p.checkNoDiskIsBeingErased(from)
+	}
+	if !p.isWorking() {
 		return nil
 	}
 	if m.Node.Policy == api.PolicyQuiesce {

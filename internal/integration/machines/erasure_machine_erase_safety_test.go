@@ -145,3 +145,15 @@ func TestMachineErasureSparesDiskOfAnotherNode(t *testing.T) {
 		}
 	})
 }
+
+func TestPowerCutDuringMachineErasureNeedsForce(t *testing.T) {
+	g := newMachineErasureFixture(t, NewFixture(t, SQLiteURL(t)))
+	ConfirmBMC(t, g.Fixture, g.UUID)
+	Must[api.Node](t)(g.Fixture.At(g.Now, Ada).RemoveNode(t.Context(), g.node, api.RemoveNodeRequest{Erase: g.approval()}))
+	Must[int](t)(g.Fixture.Nodes.AdvanceNodes(t.Context(), g.Now))
+	g.wantPower(api.PowerActionCycle, api.PowerOn)
+	g.boot("first")
+	WantErrorText(t, g.requestPower(api.PowerActionOff), "is being erased, and would keep some of its data")
+	forced := api.PowerRequest{Machines: []string{g.UUID}, Action: api.PowerActionOff, Force: true, Reason: "smoke"}
+	MustSucceed(t, ErrorOf(g.Fixture.Power.QueueRequest(t.Context(), g.Now, Ada, forced, nil, nil)))
+}
