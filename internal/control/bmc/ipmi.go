@@ -223,6 +223,9 @@ func (d *ipmiDriver) logIn(ctx context.Context, suite int) (err error) {
 	switch refused := errors.As(err, &status); {
 	case refused && slices.Contains(busyStatuses, status.StatusCode()):
 		return errNoFreeSession
+	case refused && slices.Contains(privilegeStatuses, status.StatusCode()):
+		d.conn.abortHandshake()
+		return errors.New("the account needs the Administrator privilege, which the BMC refused; grant it for IPMI over LAN, and confirm the BMC again")
 	case refused || errors.Is(err, ipmi.ErrRAKPAuthentication):
 		d.conn.abortHandshake()
 		return fmt.Errorf("%w; check them and that the account is an Administrator, and confirm the BMC again", ErrCredentials)
@@ -237,6 +240,9 @@ var busyStatuses = []types.RmcpStatusCode{
 	types.RmcpStatusCodeNoResToCreateSess, types.RmcpStatusCodeNoResToCreateSessAtRole,
 	types.RmcpStatusCodeInvalidSessionID, types.RmcpStatusCodeInactiveSessionID,
 }
+
+// privilegeStatuses are the statuses with which a login fails if the account's privilege limit is too low.
+var privilegeStatuses = []types.RmcpStatusCode{types.RmcpStatusCodeInvalidRole, types.RmcpStatusCodeUnauthorizedRoleOfPriLevel}
 
 var errNoFreeSession = Temporary(fmt.Errorf("%w: it has no free session; wait a minute, or reset it", errBusy))
 

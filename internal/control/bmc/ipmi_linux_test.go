@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/netip"
@@ -245,6 +246,21 @@ func TestIPMIWaitsForFreeSession(t *testing.T) {
 		return [][]byte{reply}
 	})
 	connect(t, e)
+}
+
+func TestIPMIPrivilegeLimitIsNotBlamedOnPassword(t *testing.T) {
+	_, _, e := startIPMISim(t)
+	e.CipherSuite = 3
+	e.Address = relay(t, e.Address, func(reply []byte) [][]byte {
+		if types.PayloadType(reply[payloadTypeIndex]) == types.PayloadTypeRAKPMessage2 {
+			reply[payloadIndex+1] = byte(types.RmcpStatusCodeUnauthorizedRoleOfPriLevel)
+		}
+		return [][]byte{reply}
+	})
+	_, err := Connect(t.Context(), e, machine)
+	if got := fmt.Sprint(err); !strings.Contains(got, "needs the Administrator privilege") || strings.Contains(got, "password") {
+		t.Errorf("got %s", got)
+	}
 }
 
 func TestIPMIWrongPasswordIsTriedTwice(t *testing.T) {
