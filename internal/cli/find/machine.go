@@ -128,6 +128,9 @@ func (r Record) target(ctx context.Context, f api.Fleet, ref string) (cmdutil.Ta
 		return deleted, nil
 	}
 	missing := api.Problemf(cmp.Or(r.missingCode, api.CodeNotFound), "machine %s %s", v.Name, r.missingText)
+	if v.Registration == api.SettingUp {
+		return cmdutil.Target{}, cmdutil.WithHint(missing, "it is being set up; wait for that, or run muster machine cancel-setup "+v.ID)
+	}
 	// Lacking substitutes a more helpful error if the machine is still in its first network boot.
 	return cmdutil.Target{}, Lacking(ctx, f, v, cmdutil.WithHint(missing, "muster machine show "+v.ID))
 }

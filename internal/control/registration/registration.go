@@ -93,7 +93,7 @@ var operatorEvents = map[api.Event]string{
 	lifecycle.Disable:      "",
 	lifecycle.FactoryReset: "",
 	lifecycle.Readmit:      "",
-	lifecycle.CancelSetup:  "the setup was canceled by an operator",
+	lifecycle.CancelSetup:  "the setup was canceled by an operator; it may have written to the planned disks, and may still be writing",
 }
 
 // TransitionRegistration applies an operator event that takes no parameters to a
