@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"net/netip"
 	"os"
@@ -195,7 +196,7 @@ func (r *Roots) configureRoot(root string, args agent.Args, password string) err
 		}
 	}
 	resolv := filepath.Join(root, "etc/resolv.conf")
-	old, err := os.ReadFile(resolv)
+	old, err := readInRoot(root, "etc/resolv.conf")
 	// Never replace a resolv.conf that someone else has written.
 	mayReplace := errors.Is(err, fs.ErrNotExist) || strings.HasPrefix(string(old), generatedHeader)
 	if len(args.Resolvers) > 0 && mayReplace {
@@ -204,6 +205,23 @@ func (r *Roots) configureRoot(root string, args agent.Args, password string) err
 		}
 	}
 	return atomicfile.Ensure(filepath.Join(filepath.Dir(r.Run), "systemd/network", bootNetworkName), networkFile(args), 0o644)
+}
+
+// readInRoot reads a file of the root file system in the directory root. It resolves symbolic links as that
+// system will, so that an absolute link does not lead to a file of the initrd.
+func readInRoot(root, name string) ([]byte, error) {
+	dir, err := os.Open(root)
+	if err != nil {
+		return nil, err
+	}
+	defer dir.Close()
+	fd, err := unix.Openat2(int(dir.Fd()), name, &unix.OpenHow{Flags: unix.O_RDONLY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
+	if err != nil {
+		return nil, err
+	}
+	f := os.NewFile(uintptr(fd), name)
+	defer f.Close()
+	return io.ReadAll(f)
 }
 
 // machineID returns the machine-id(5) for systemd. It is generated once and shared by

@@ -2,6 +2,7 @@ package initrd
 
 import (
 	"archive/tar"
+	"errors"
 	"io/fs"
 	"net/http"
 	"net/http/httptest"
@@ -255,6 +256,25 @@ func TestPoolMounts(t *testing.T) {
 		}
 		if got, err := poolMounts(file); err != nil || !slices.Equal(got, strings.Fields(want)) {
 			t.Errorf("%s: %v, %v", text, got, err)
+		}
+	}
+}
+
+func TestResolvConfLinkIsResolvedInRoot(t *testing.T) {
+	const own = "nameserver 1.1.1.1\n"
+	m := newTestRoots(t, "one")
+	dir, outside := m.rootDir("one"), filepath.Join(t.TempDir(), "resolv.conf")
+	resolv := filepath.Join(dir, "etc/resolv.conf")
+	args := agent.Args{Resolvers: []netip.Addr{netip.MustParseAddr("9.9.9.9")}}
+	for target, want := range map[string]string{outside: resolvConf(args.Resolvers), "/etc/resolv.site": own} {
+		os.Remove(resolv)
+		err := errors.Join(atomicfile.Ensure(outside, own, 0o644), atomicfile.Ensure(filepath.Join(dir, "etc/resolv.site"), own, 0o644),
+			os.Symlink(target, resolv), m.configureRoot(dir, args, ""))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got, err := readInRoot(dir, "etc/resolv.conf"); string(got) != want {
+			t.Errorf("a link to %s: got %q, %v; want %q", target, got, err, want)
 		}
 	}
 }
