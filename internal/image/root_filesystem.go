@@ -17,6 +17,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/klauspost/compress/zstd"
@@ -133,6 +134,15 @@ func (g *variantInputs) bootstrapArgs(ctx context.Context) (args, packages []str
 	return append(args, sources...), packages, nil
 }
 
+// mmdebstrapError explains a failed run. mmdebstrap's own message names only the program that failed, so a lack
+// of space has to be found in that program's output.
+func mmdebstrapError(stderr string, exit error) error {
+	if strings.Contains(stderr, "No space left on device") {
+		return fmt.Errorf("mmdebstrap: unpacking the root file system in %s: %w", os.TempDir(), syscall.ENOSPC)
+	}
+	return fmt.Errorf("mmdebstrap: %s (%w)", firstError(stderr), exit)
+}
+
 // runMmdebstrap runs mmdebstrap and saves the reproducible part of its output as a compressed tar
 // archive. archivePath is the path of the archive, which is created atomically.
 func runMmdebstrap(ctx context.Context, args []string, epoch time.Time, archivePath string) error {
@@ -157,7 +167,7 @@ func runMmdebstrap(ctx context.Context, args []string, epoch time.Time, archiveP
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		return fmt.Errorf("mmdebstrap: %s (%w)", firstError(stderr.String()), waitErr)
+		return mmdebstrapError(stderr.String(), waitErr)
 	}
 	if err != nil {
 		return fmt.Errorf("processing mmdebstrap output: %w", err)

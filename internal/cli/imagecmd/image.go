@@ -79,7 +79,7 @@ architecture requires the package qemu-user-static.`,
 			defer a.BeginStage("building the image")()
 			dir, err := image.Build(c.Context(), o)
 			if err != nil {
-				return err
+				return withTempDirHint(err)
 			}
 			i, _, err := image.ReadDir(dir)
 			if err != nil {

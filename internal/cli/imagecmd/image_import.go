@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"syscall"
 
 	"github.com/spf13/cobra"
 
@@ -103,9 +104,17 @@ func importAndAdd(ctx context.Context, a *cmdutil.App, f api.Fleet, source strin
 	}
 	defer os.RemoveAll(dir)
 	if _, err := importImage(ctx, a, source, dir, o); err != nil {
-		return err
+		return withTempDirHint(err)
 	}
 	return addImage(ctx, a, f, dir, o)
+}
+
+// withTempDirHint adds the next step to an error of work in the temporary directory, if space ran out.
+func withTempDirHint(err error) error {
+	if !errors.Is(err, syscall.ENOSPC) {
+		return err
+	}
+	return cmdutil.WithHint(err, "if "+os.TempDir()+" is too small, set TMPDIR to a directory with more room, such as /var/tmp")
 }
 
 // importImage converts the cloud image or SmartOS platform at source, a path or URL, and writes the

@@ -47,7 +47,7 @@ Machines and the boot policy keep the old image until you run the commands that 
 			defer os.RemoveAll(o.Out)
 			defer a.BeginStage("rebuilding the image")()
 			if _, err := image.Build(ctx, o); err != nil {
-				return err
+				return withTempDirHint(err)
 			}
 			built, err := UploadFiles(ctx, a, f, o.Out)
 			if err != nil {

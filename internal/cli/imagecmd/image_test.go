@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"syscall"
 	"testing"
 
 	"muster.internal/api"
@@ -27,5 +28,13 @@ func TestRefusedUploadGivesTheReason(t *testing.T) {
 	open := func(string) (*os.File, error) { return os.Open(os.DevNull) }
 	if err := uploadBlob(t.Context(), a, fullFleet{}, "kernel", "sha256:00", 1, open); !errors.Is(err, errDiskFull) {
 		t.Errorf("got %v, want %v", err, errDiskFull)
+	}
+}
+
+func TestFullTemporaryDirectoryHasHint(t *testing.T) {
+	for cause, want := range map[error]bool{syscall.ENOSPC: true, syscall.EIO: false} {
+		if got := cmdutil.HasHint(withTempDirHint(&os.PathError{Op: "write", Err: cause})); got != want {
+			t.Errorf("%v: a hint is %v, want %v", cause, got, want)
+		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"muster.internal/api"
@@ -47,6 +48,7 @@ type message struct {
 type failure struct {
 	Text        string
 	NotPlatform bool
+	Full        bool // a file system ran out of space
 	NoRoom      *diskspace.ReserveError
 }
 
@@ -58,6 +60,8 @@ func (f *failure) Unwrap() error {
 		return image.ErrNotPlatform
 	case f.NoRoom != nil:
 		return f.NoRoom
+	case f.Full:
+		return syscall.ENOSPC
 	}
 	return nil
 }
@@ -93,7 +97,7 @@ func init() {
 		result.IsPlatform = image.IsPlatform(j.Probe)
 	}
 	if err != nil {
-		result.Failure = &failure{Text: err.Error(), NotPlatform: errors.Is(err, image.ErrNotPlatform)}
+		result.Failure = &failure{Text: err.Error(), NotPlatform: errors.Is(err, image.ErrNotPlatform), Full: errors.Is(err, syscall.ENOSPC)}
 		errors.As(err, &result.Failure.NoRoom) // sets NoRoom only if disk space ran short
 	}
 	exitOnError(out.Encode(result))
