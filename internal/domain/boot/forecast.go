@@ -66,6 +66,8 @@ func (f *Forecast) Outlook(n *api.Node, bootRecords []api.BootRecord, local *api
 		o.Reason = "it boots only from the network, and " + o.Reason
 	case image.Name != "" && image.Name != local.Image.Name:
 		o.Reason = "it must fetch image " + image.Name + " from the network, and " + o.Reason
+	case local.Problem != "": // the firmware may lack a boot entry for the disks
+		return newOutlook(api.CertaintyUnknown, NoObstacle, "it would have to boot from its disks, which have a problem: "+local.Problem)
 	default:
 		return newOutlook(api.CertaintyYes, NoObstacle, "image "+local.Image.Name+" from its disks")
 	}

@@ -37,6 +37,9 @@ func TestOutlook(t *testing.T) {
 			f.booters[0].Staged, f.booters[0].StagingErrors = nil, map[string]string{"sha256:1": "disk full"}
 		}, "no", BooterFault, "disk full"},
 		{func(f *facts) { f.booters, f.local = nil, &api.LocalBoot{Ready: 1, Image: ref} }, "yes", NoObstacle, "from its disks"},
+		{func(f *facts) {
+			f.booters, f.local = nil, &api.LocalBoot{Ready: 1, Image: ref, Problem: "no boot entry"}
+		}, "unknown", NoObstacle, "no boot entry"},
 		{func(f *facts) { f.record.Mode, f.record.RescueUntil = api.RescueMode, new(now.Add(time.Hour)) }, "unknown", NoObstacle, "rescue mode"},
 		{func(f *facts) { f.node.Link.Image = api.ImageRef{} }, "unknown", NoObstacle, "installed system"},
 	} {
