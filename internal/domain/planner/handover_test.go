@@ -474,3 +474,47 @@ func TestRevertRemovesNoPlacementWithData(t *testing.T) {
 	f.plan()
 	f.wantReport("store-a stays on a although its node reverted the change")
 }
+
+func TestBrokenMemberLeavesBeforeItsReplacementIsUp(t *testing.T) {
+	for name, c := range map[string]struct {
+		hasSpare, othersDown bool
+	}{
+		"the replacement cannot join": {hasSpare: true},
+		"there is no spare node":      {},
+		"the others are down too":     {othersDown: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFleet(t)
+			f.add("a", 0, "")
+			f.add("b", 0, "")
+			// With a fixed path, two replicas cannot share a node.
+			f.want(strings.Replace(storeModule(1, `{"replicas":2}`), "{{ placement.name }}", "store", 1))
+			f.converge()
+			if c.hasSpare {
+				f.add("c", 0, "")
+				f.converge()
+			}
+			broken := *f.on("store", "a")
+			f.hosts["a"].unhealthy[broken.ID] = "its data is damaged"
+			if c.othersDown {
+				f.hosts["b"].unhealthy[f.on("store", "b").ID] = "it has no quorum"
+			}
+			f.deploy()
+			f.refuseAll(resource.TaskEvacuate, "no other member answers")
+			f.node("a").Policy = api.PolicyGracefulRemove
+			f.plan()
+			if c.hasSpare {
+				f.hosts["c"].unhealthy[f.on("store", "c").ID] = "it cannot join while a member is down"
+			}
+			f.converge()
+			if p := findPlacement(f.target, broken.ID); p == nil || p.HasEnded() {
+				t.Fatalf("the member left without its evacuation:\n%s", f.lastReport())
+			}
+			f.refuseAll(resource.TaskEvacuate, "")
+			f.converge()
+			if hasLeft, want := f.app.forgotten[broken.Name] != "", !c.othersDown; hasLeft != want {
+				t.Errorf("the member has left: got %v, want %v\n%s", hasLeft, want, f.lastReport())
+			}
+		})
+	}
+}

@@ -356,7 +356,7 @@ func (s *replicaSet) finishMoves() {
 			s.yieldToDrain(d, r)
 			continue
 		}
-		if reason := s.replacementWait(d, r); reason != "" {
+		if reason := s.replacementWait(d, r); reason != "" && !s.isBrokenMember(d) {
 			s.markMoving(d.placementRef)
 			p.reportWait(n.subjectOf(pl), staysUntilReplacementUp,
 				pl.Name, n.title(), replacement.Name, destination.title(), reason)
@@ -430,7 +430,8 @@ func (s *replicaSet) removeDeparting(d departingReplica, detail string) string {
 // others remain.
 func (s *replicaSet) removeUnreplaced(d departingReplica) {
 	n, pl := s.p.resolve(d.placementRef)
-	if !d.isSurplus && len(s.staying) < s.mod.desired.Place.Replicas {
+	needsReplacement := !d.isSurplus && len(s.staying) < s.mod.desired.Place.Replicas
+	if needsReplacement && !s.leavesWithoutSpare(d) {
 		return // addMissing reported why it has no replacement
 	}
 	if reason := s.removeDeparting(d, "enough replicas remain"); reason != "" {

@@ -23,9 +23,39 @@ func (s *replicaSet) replaceDeparting(d *departingReplica) {
 	}
 }
 
+// isBrokenMember reports whether a departing replica is a cluster member that is known to be down, while
+// enough other members are up. Such a replica leaves without waiting for its replacement, because a
+// cluster may admit no new member until the broken one has been taken out. The checks of its data still apply.
+func (s *replicaSet) isBrokenMember(d departingReplica) bool {
+	if d.reason == oldVersion || d.reason == nodeDrained {
+		return false // no operator has asked for this member to go for good
+	}
+	n, pl := s.p.resolve(d.placementRef)
+	m := s.p.versionOf(pl)
+	isMember := m.Evacuates() || m.Commands().Forget != nil
+	isDown := n.isUnhealthy(d.at) && !n.isDoubtful(d.at)
+	if !isMember || !isDown {
+		return false
+	}
+	if pl.Unverified != nil && s.p.verificationFailure(m, n, d.at) == "" {
+		return false // it is still starting
+	}
+	return s.mod.available >= max(1, s.mod.pace().Minimum)
+}
+
+// leavesWithoutSpare reports whether a departing replica leaves even if no node can take a replacement.
+// Otherwise a node with a broken member could not be removed in order to be added again.
+func (s *replicaSet) leavesWithoutSpare(d departingReplica) bool {
+	isHardwareRemoved := d.reason == nodeRemoved || d.reason == diskRemoved
+	return isHardwareRemoved && s.isBrokenMember(d)
+}
+
 // reportUnmoved reports a departing replica for which no other node has room. That is only a note if
 // its node is being drained and the replica can stop in place instead. Otherwise it is a refusal.
 func (s *replicaSet) reportUnmoved(d *departingReplica) {
+	if s.leavesWithoutSpare(*d) {
+		return
+	}
 	n, pl := s.p.resolve(d.placementRef)
 	shortage := s.chooser.explainShortage()
 	stopsInPlace := pl.IsSuspended() || s.mod.pace().Minimum < s.mod.desired.Place.Replicas
