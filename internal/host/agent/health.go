@@ -62,17 +62,22 @@ type RunState struct {
 	Instance string // changes with every start; empty if unknown
 	// Unknown means that the state could not be read. Problem then holds the error.
 	Unknown bool
+	// Finished means that it is a oneshot service that has ended. That is no problem, but it has no process.
+	Finished bool
 }
 
 // Judge returns the target's probe result. checkResults is the result of the target's health check, if
 // it has one, and the map has the states of the node's services and containers. If the target has a
-// health check, that check alone decides whether it is healthy; otherwise all its workloads must be
-// running. A workload whose state is unknown is ignored if the target has a health command.
+// health check, that check decides whether it is healthy, as long as any workload may have given the answer.
+// Otherwise all its workloads must be running. A workload whose state is unknown is ignored if the target has a health command.
 func (t Target) Judge(checkResults Probe, states map[resource.Ref]RunState) Probe {
 	var stopped, unknown string // the first problem of each sort
 	var instances []string
+	hasProcess := false
 	for _, ref := range t.Running {
 		s := states[ref]
+		isRunning := s.Problem == "" && !s.Finished
+		hasProcess = hasProcess || isRunning || s.Unknown
 		instances = append(instances, s.Instance)
 		if !s.Unknown {
 			stopped = cmp.Or(stopped, s.Problem)
@@ -85,6 +90,8 @@ func (t Target) Judge(checkResults Probe, states map[resource.Ref]RunState) Prob
 	switch {
 	case t.Port == 0:
 		p = Probe{Healthy: problem == "", CaughtUp: problem == "", Reason: problem, NoAnswer: stopped == "" && unknown != ""}
+	case p.Healthy && stopped != "" && !hasProcess:
+		p = Probe{Reason: fmt.Sprintf("%s, and another process answers on port %d", stopped, t.Port)}
 	case !p.Healthy && problem != "":
 		p.Reason += "; " + problem
 		p.NoAnswer = p.NoAnswer && stopped == ""

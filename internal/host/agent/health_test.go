@@ -243,8 +243,8 @@ func TestWorkloadHealth(t *testing.T) {
 	}{
 		{1, Probe{}, up, Probe{Healthy: true, CaughtUp: true, Instance: "1"}},
 		{1, Probe{}, down, Probe{Reason: down.Problem, Instance: "1"}},
-		{0, passed, down, Probe{Healthy: true, CaughtUp: true, Instance: "1"}},
-		{0, passed, RunState{Problem: "unreadable"}, passed},
+		{0, passed, down, Probe{Reason: down.Problem + ", and another process answers on port 80", Instance: "1"}},
+		{0, passed, RunState{Problem: "unreadable", Unknown: true}, passed},
 		{0, Probe{Reason: "refused"}, down, Probe{Reason: "refused; " + down.Problem, Instance: "1"}},
 	} {
 		if got := targets[c.target].Judge(c.checked, map[resource.Ref]RunState{app: c.app, job: {Problem: "stopped"}}); got != c.want {
@@ -376,5 +376,25 @@ func TestOwnWorkloadsAreProbed(t *testing.T) {
 	got := probeTargets(d)
 	if len(got) != 2 || got[1].ID != resource.OwnPart || !slices.Equal(got[1].Running, []resource.Ref{"service:mine.service"}) {
 		t.Errorf("got the targets %+v, want one for p1 and one for mine.service", got)
+	}
+}
+
+func TestPassedCheckNeedsAProcessOfThePlacement(t *testing.T) {
+	target := Target{Check: resource.Check{Port: 80}, Running: []resource.Ref{"service:a", "service:b"}}
+	failed, finished := RunState{Problem: "it failed"}, RunState{Finished: true}
+	for name, c := range map[string]struct {
+		a, b    RunState
+		healthy bool
+	}{
+		"both have failed":           {failed, failed, false},
+		"only the setup has run":     {finished, failed, false},
+		"one still runs":             {RunState{}, failed, true},
+		"one may still run":          {RunState{Problem: "unreadable", Unknown: true}, failed, true},
+		"it checks another's server": {finished, finished, true},
+	} {
+		got := target.Judge(Probe{Healthy: true}, map[resource.Ref]RunState{"service:a": c.a, "service:b": c.b})
+		if got.Healthy != c.healthy {
+			t.Errorf("%s: got %+v, want healthy: %v", name, got, c.healthy)
+		}
 	}
 }

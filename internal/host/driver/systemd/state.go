@@ -37,7 +37,11 @@ func parseUnitStates(names []string, output string) ([]agent.RunState, error) {
 			name, value, _ := strings.Cut(line, "=")
 			p[name] = value
 		}
-		all[i] = agent.RunState{Problem: unitProblem(names[i], p), Instance: p["InvocationID"] + "/" + p["NRestarts"]}
+		all[i] = agent.RunState{
+			Problem:  unitProblem(names[i], p),
+			Instance: p["InvocationID"] + "/" + p["NRestarts"],
+			Finished: p["Type"] == "oneshot" && p["ActiveState"] == "inactive",
+		}
 	}
 	return all, nil
 }

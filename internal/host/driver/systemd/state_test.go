@@ -31,6 +31,9 @@ func TestParseUnitStates(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", c.properties, got[i].Problem, c.want)
 		}
 	}
+	if got[1].Finished || !got[2].Finished {
+		t.Errorf("only the inactive oneshot has finished: got %+v and %+v", got[1], got[2])
+	}
 	if got[0].Instance != "ab/2" {
 		t.Errorf("instance = %q, want ab/2", got[0].Instance)
 	}
