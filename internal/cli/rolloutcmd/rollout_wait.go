@@ -308,12 +308,15 @@ func rolloutFailure(r api.Rollout) error {
 		text += ": " + r.Reason
 	}
 	ref := rolloutRef(r)
+	changesOnlySecrets := r.From.Version == r.To.Version && !r.From.Equal(r.To)
 	hint := "muster rollout status " + ref + " shows what it is waiting for" + work.RolloutExit(&r).Suffix()
 	switch {
 	case r.State == api.RolloutRolledBack && r.Kind == api.RolloutModule:
 		hint = fmt.Sprintf("the rollback restores version %d; see muster rollout ls %s", r.From.Version, r.Module)
 	case r.State.Ended():
 		hint = "muster rollout ls " + cmp.Or(r.Module, "--all")
+	case r.State == api.RolloutHalted && changesOnlySecrets:
+		hint = "set a working value with muster secret set, or retry with muster rollout resume " + ref
 	case r.State == api.RolloutHalted && r.Kind == api.RolloutModule:
 		hint = "add a corrected version, retry with muster rollout resume " + ref + ", or roll back with muster rollout undo " + ref
 	case r.State == api.RolloutHalted:

@@ -132,3 +132,13 @@ func TestWaitCountsTheRestOfALargeBatch(t *testing.T) {
 		t.Errorf("got %q, want it to end with %q", got, want)
 	}
 }
+
+func TestHaltedSecretIsNotOfferedAnUndo(t *testing.T) {
+	r := api.Rollout{Kind: api.RolloutModule, Module: "web", State: api.RolloutHalted}
+	r.From = api.Revision{Version: 1, Secrets: map[string]int64{"key": 1}}
+	r.To = api.Revision{Version: 1, Secrets: map[string]int64{"key": 2}}
+	const want = "set a working value with muster secret set, or retry with muster rollout resume web"
+	if got := new(cmdutil.App).HintFor(rolloutFailure(r)); got != want {
+		t.Errorf("got hint %q, want %q", got, want)
+	}
+}

@@ -267,7 +267,7 @@ const (
 	failedAsBefore            lineKind = "%s on %s failed, but was not working before the rollout either: %s"
 	reappliedAfterResume      lineKind = "%s on %s is applied again: its rollout was resumed"
 	rolloutProgressed         lineKind = "%s is at %d of %d placements"
-	moduleRolloutHalted       lineKind = "%s is halted: %s; add a corrected version, or run \"muster rollout resume %s\" or \"muster %s %[3]s\""
+	moduleRolloutHalted       lineKind = "%s is halted: %s; add a corrected version, or run \"muster rollout resume %s\" or \"muster %s\""
 	updatedWithoutRestart     lineKind = "%s on %s is updated to version %d (from %d) without a restart"
 	updatedWhileStopped       lineKind = "%s on %s is updated to version %d while it is stopped"
 	nodeRejectsUpdate         lineKind = "cannot update %s on %s to version %d: node is %s"

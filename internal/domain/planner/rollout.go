@@ -567,9 +567,12 @@ func (p *plan) finishRollout(mod *moduleState) {
 		p.transition(r, lifecycle.StallRollout, fmt.Sprintf("no progress for %v: %s", timeout, p.firstObstacle(mod)))
 	}
 	if r.State == api.RolloutHalted {
-		undo := "rollout undo"
-		if r.From.Version == 0 { // there is no version to return to
-			undo = "module rm"
+		undo := "rollout undo " + mod.name
+		switch {
+		case r.From.Version == 0: // there is no version to return to
+			undo = "module rm " + mod.name
+		case r.From.Version == r.To.Version && !r.From.Equal(r.To): // only a secret has changed, which an undo cannot restore
+			undo = "secret set NAME"
 		}
 		p.reportRefusal(subject{module: mod.name, rollout: r.ID, reason: api.PlanRolloutHalted},
 			moduleRolloutHalted,

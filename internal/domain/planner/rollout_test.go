@@ -344,6 +344,7 @@ func TestSecretRotationIsRolledOut(t *testing.T) {
 	f.breakApp("n1")
 	f.advance(11 * time.Minute)
 	f.expectRollout(api.RolloutHalted)
+	f.expectReport(`or "muster secret set NAME"`)
 	expect(2, 1, 1)
 	f.secrets = map[string]int64{"key": 3}
 	f.plan()
