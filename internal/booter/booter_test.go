@@ -295,6 +295,30 @@ func TestStaging(t *testing.T) {
 	}
 }
 
+// A file that is already on disk must be verified even if no readable manifest names it.
+func TestDamagedFileWithoutManifestIsFetchedAgain(t *testing.T) {
+	p := newFakePlane()
+	ref := p.addImage("node-1", "the kernel", "the initrd")
+	p.set(enrolledRecord(1, ref))
+	cfg := loopbackConfig(t, p)
+	b, stop := run(t, cfg)
+	waitStaged(t, b, ref)
+	stop()
+
+	kernel := image.DigestOf([]byte("the kernel"))
+	blob, _ := b.stage.blobs.Path(kernel)
+	for _, path := range []string{blob, b.stage.manifestPath(ref.Digest)} {
+		if err := os.Truncate(path, 5); err != nil {
+			t.Fatal(err)
+		}
+	}
+	b, _ = run(t, cfg)
+	waitStaged(t, b, ref)
+	if err := b.stage.blobs.Check(kernel); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestUnusedImagesAreDeleted(t *testing.T) {
 	p := newFakePlane()
 	oldest := p.addImage("oldest", "the oldest kernel", "a shared initrd")

@@ -330,7 +330,6 @@ func (s *imageStager) downloadImage(ctx context.Context, digest string) (bytes i
 // downloadDisk fetches and verifies the file of a cloud image whose manifest is already staged. It
 // returns the number of bytes fetched.
 func (s *imageStager) downloadDisk(ctx context.Context, i *api.Image) (bytes int64, err error) {
-	_ = s.checkFiles(*i) // this removes corrupt files, so that they are downloaded again
 	if bytes, err = s.downloadFiles(ctx, *i); err != nil {
 		return bytes, err
 	}
@@ -341,8 +340,9 @@ func (s *imageStager) downloadDisk(ctx context.Context, i *api.Image) (bytes int
 	return bytes, nil
 }
 
-// downloadFiles fetches the files of an image that are not on disk, and returns their size in bytes.
+// downloadFiles fetches the files of an image that are missing or corrupt, and returns their size in bytes.
 func (s *imageStager) downloadFiles(ctx context.Context, i api.Image) (bytes int64, err error) {
+	_ = s.checkFiles(i) // this removes corrupt files, so that they are downloaded again
 	for _, f := range s.blobs.Missing(i) {
 		if err := s.downloadBlob(ctx, f); err != nil {
 			return bytes, fmt.Errorf("%s: %w", f.Role, err)
