@@ -61,8 +61,29 @@ func (r *responder) decide(q boot.Request) (boot.Decision, *api.BootRecord) {
 		// This is the first request that is refused because machines in the client's network cannot
 		// reach the booter. Report the booter's new status at once.
 		trySignal(b.statusChanged)
+	case d.Serve && !d.Proxied:
+		if other := r.otherNetwork(&d, host, policy); other != "" {
+			d.Detail = other
+			d = d.Deny(boot.OtherNetwork)
+		}
 	}
 	return d, rec
+}
+
+// otherNetwork returns the name of the network from which the current request came, if the address
+// that d offers belongs to a different one. Otherwise it returns "".
+func (r *responder) otherNetwork(d *boot.Decision, host *hostNetwork, policy *boot.Policy) string {
+	from := boot.Origin{Relay: r.x.Packet.GIAddr, CircuitID: r.x.Packet.RelaySub(dhcp.RelayCircuitID)}
+	if !from.Relay.IsUnspecified() {
+		return policy.OtherNetwork(d.Address.Addr(), from)
+	}
+	// A renewal may have been routed to the booter, so its interface says nothing about the client.
+	if d.Holder || r.via.index == 0 {
+		return ""
+	}
+	from = boot.Origin{Interface: r.b.sightings.links.name(r.via.index)}
+	from.Attached = func(n netip.Prefix) bool { return host.within(n, r.via.index).IsValid() }
+	return policy.OtherNetwork(d.Address.Addr(), from)
 }
 
 // respond returns the reply to msg and its route. The reply is nil if the message is

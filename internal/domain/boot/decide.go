@@ -72,7 +72,7 @@ func (m Mode) String() string {
 type Decision struct {
 	Serve  bool
 	Reason Reason // Served, or the reason for not answering
-	Detail string // the cause, for a request that is malformed or a transfer that failed
+	Detail string // the cause of a malformed request or a failed transfer; for OtherNetwork, that network's name
 	Rule   Rule
 	Quirks Quirks // the firmware quirks applied to the request
 	// Sight is set if the booter should tell the control plane that it has seen this machine trying

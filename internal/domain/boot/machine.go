@@ -61,16 +61,18 @@ type Policy struct {
 	*api.BootPolicy
 
 	networks map[string]network
+	segments []segment
 	quirks   *quirkTable
 }
 
 // NewPolicy parses a boot policy.
 func NewPolicy(p *api.BootPolicy) *Policy {
-	out := &Policy{p, make(map[string]network, len(p.Networks)), builtinTable.with(p.Quirks)}
+	out := &Policy{p, make(map[string]network, len(p.Networks)), nil, builtinTable.with(p.Quirks)}
 	for i := range p.Networks {
 		n := &p.Networks[i]
 		out.networks[n.Name] = network{bits: prefixLength(n.Prefix), gateway: parse4(n.Gateway), dns: parseDNS(n.Resolvers),
 			lease: cmp.Or(uint32(max(n.Lease, 0)), api.DefaultDHCPLease)}
+		out.segments = append(out.segments, newSegment(n))
 	}
 	return out
 }

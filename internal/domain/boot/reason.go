@@ -61,6 +61,7 @@ const (
 	NotEthernet
 	NoSuchFile
 	Unreachable
+	OtherNetwork
 	reasonCount
 )
 
@@ -134,6 +135,10 @@ var reasons = [reasonCount]struct {
 	Unreachable: {"unreachable", "", func(d *Decision) string {
 		return "could not reach this booter, which has no address in the machine's network on this segment; " +
 			"give the booter one, or give the network a gateway; see muster boot booter ls"
+	}},
+	OtherNetwork: {"other_network", "", func(d *Decision) string {
+		return "asked from network " + d.Detail + ", where its reserved address " + d.Address.Addr().String() + " would not work; " +
+			"connect it to its own network, or give it an address in this one with muster boot set " + d.MAC.String() + " --address"
 	}},
 	OtherAddress: {"other_address", RuleServer, func(d *Decision) string {
 		return "requested an address other than its reserved " + d.Address.Addr().String() + "; it will retry"

@@ -139,11 +139,21 @@ func (c *diagnosis) inspectSteps() {
 		f := Firmware(&p)
 		c.result.Firmware = &f
 		if d, ok := c.siteFor(s).Decide(&p); ok {
+			if d.Serve && c.isStillMisplaced(s) {
+				d.Detail = s.Detail
+				d = d.Deny(boot.OtherNetwork)
+			}
 			v := d.Verdict()
 			c.result.Now = &v
 		}
 		return
 	}
+}
+
+// isStillMisplaced reports whether request s was refused because it came from another network than the
+// NIC's, and the NIC has not been moved to that network since. Only the booter can tell where a request came from.
+func (c *diagnosis) isStillMisplaced(s *api.ExplainedStep) bool {
+	return s.Reason == boot.OtherNetwork.String() && s.Detail != c.Record.Network
 }
 
 // isInvalid reports whether a request was refused because the request itself is wrong, for example malformed

@@ -115,6 +115,12 @@ var adviceByReason = map[string]func(c *diagnosis){
 			"Add the network again.", c.Record.Address, c.Record.Network), "muster boot policy show")
 		c.advise("Or set the address and prefix length on the record.", "muster boot set "+c.mac+" --address "+c.Record.Address+"/24")
 	},
+	boot.OtherNetwork.String(): func(c *diagnosis) {
+		c.advise(fmt.Sprintf("Its address %s belongs to network %q, but it asked from another one. "+
+			"Connect it to its own network, or give it an address where it is now.", c.Record.Address, c.Record.Network),
+			"muster boot set "+c.mac+" --address ADDRESS/LENGTH")
+		c.advise("If both networks share one segment, name that segment's relay or interface in both.", "muster boot policy show")
+	},
 	boot.OtherAddress.String(): func(c *diagnosis) {
 		c.advise("No action needed: the machine should drop its old address and request a new one. "+
 			"If it keeps using a cached lease, restart it.", "")
