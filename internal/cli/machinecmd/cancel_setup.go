@@ -2,6 +2,7 @@ package machinecmd
 
 import (
 	"context"
+	"fmt"
 	"io"
 
 	"github.com/spf13/cobra"
@@ -31,6 +32,8 @@ approve it again.`,
 			if err != nil {
 				return err
 			}
+			fmt.Fprintln(a.Stderr, "warning: a setup that has already reached the machine is not stopped, "+
+				"and may still erase the approved disks; to stop it, power the machine off")
 			return a.PrintResult(r, func(w io.Writer) { printRegistrationResult(w, r, "is awaiting setup again") })
 		}),
 	}

@@ -123,6 +123,9 @@ func forgetRegistration(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, uuid 
 			fmt.Fprintf(w, "node %s and its disks are permanently decommissioned; no data was erased\n", api.ShortID(n.ID))
 			fmt.Fprintln(a.Stderr, "the machine can register again as a new node; a stolen machine must be expunged before it is forgotten")
 		}
+		if r.State == api.AwaitingSetup || r.State == api.Pending {
+			fmt.Fprintln(a.Stderr, "a machine that is still running registers again; to keep it off the list, power it off before you forget it")
+		}
 	})
 }
 
