@@ -48,6 +48,12 @@ wait_for() {
   sleep 1
 }
 
+# has_log succeeds if etcd would resume from the directory. A start that fails leaves a directory without a log.
+has_log() { ls "$data"/member/wal/*.wal >/dev/null 2>&1; }
+
+# reaches_peer_port succeeds if $peer accepts a connection on the port for members.
+reaches_peer_port() { timeout 5 bash -c ": </dev/tcp/$(echo "${peer%:*}" | sed 's|.*/||' | tr -d '[]')/2380" 2>/dev/null; }
+
 # join adds this member as a learner, so that it does not count toward the quorum until it has the data.
 join() {
   while :; do
@@ -55,13 +61,19 @@ join() {
       wait_for "it has left the cluster"
     elif find_peer; then
       touch "$data.joined"
+      if ! reaches_peer_port; then
+        wait_for "it cannot join, because it cannot connect to ${peer%:*}:2380; open that port between the members"
+        continue
+      fi
       [ -z "$me" ] || at "$peer" member remove "$me" || : # a previous member, whose data is gone
       if added=$(at "$peer" member add "$name" --learner --peer-urls="$url" 2>&1); then
-        cluster=$(echo "$added" | sed -n 's/^ETCD_INITIAL_CLUSTER="\(.*\)"$/\1/p') state=existing
+        cluster=$(echo "$added" | sed -n 's/^ETCD_INITIAL_CLUSTER="\(.*\)"$/\1/p')
+        rm -rf "$data/member" # what a failed start has left
         return
       fi
       wait_for "it cannot join while a member is down or another is joining: $(echo "$added" | tail -n 1)"
     elif [ "$FIRST" = yes ] && [ ! -e "$data.joined" ]; then
+      state=new
       return
     else
       wait_for "it cannot join, because no other member has a quorum; if no member has data, remove the module, release its data and add it again"
@@ -77,7 +89,7 @@ promote() {
 
 run() {
   until [ -e "$TLS/identity.pem" ]; do wait_for "it has no certificate; read the log of etcd-certificate"; done
-  cluster=$name=$url state=new alone=false
+  cluster=$name=$url state=existing alone=false
   if [ -e $force ]; then
     rm $force
     alone=true
@@ -89,7 +101,7 @@ run() {
     done
     rm -rf "$data"
   fi
-  [ -d "$data/member" ] || join
+  has_log || join
   rm -f /run/etcd/waiting
   cp "$TLS/ca.pem" /run/etcd/ca.pem # etcd reads it only once; see warnings
   (promote &)

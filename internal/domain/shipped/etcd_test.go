@@ -1,0 +1,37 @@
+package shipped
+
+import (
+	"os"
+	"strings"
+	"testing"
+)
+
+func TestEtcdFoundsAClusterOnlyAsTheFirstMember(t *testing.T) {
+	const cluster = `case "$*" in
+"member list") echo "7, unstarted, , https://10.0.0.2:2380, , true" ;;
+"member add"*) echo 'ETCD_INITIAL_CLUSTER="a=x,b=y"' ;;
+esac`
+	for _, c := range []struct{ name, first, directory, etcdctl, connect, want string }{
+		{"the first member", "yes", "other", "exit 1", "", "--initial-cluster-state=new"},
+		{"after a failed start", "no", "data/member/snap", cluster, "", "--initial-cluster=a=x,b=y --initial-cluster-state=existing"},
+		{"with a log", "no", "data/member/wal/0.wal", cluster, "exit 1", "--initial-cluster-state=existing"},
+		{"behind a firewall", "no", "data/member/snap", cluster, "exit 1", "it cannot connect to https://10.0.0.1:2380"},
+	} {
+		n := newStubbedNode(t, "cat", "tr", "grep", "cut", "sed", "ls", "rm", "touch")
+		n.stub("id", "echo 1")
+		n.stub("cp", "")
+		n.stub("etcd", "")
+		n.stub("etcdctl", c.etcdctl)
+		n.stub("timeout", c.connect)
+		n.stub("sleep", "cat waiting; kill $PPID")
+		n.write("env", "MODULE=etcd PLACEMENT_NAME=b PLACEMENT_ID=data NODE_ADDRESS=10.0.0.2 TLS=. ETCDCTL_ENDPOINTS=self FIRST="+c.first)
+		n.write("peers", "10.0.0.1:2379")
+		n.write("identity.pem", "")
+		if err := os.MkdirAll(n.dir+"/"+c.directory, 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if out := n.run("etcd/member.sh", "run", "/etc/etcd/", "./", "/var/lib/etcd/", "./", "/run/etcd/", "./"); !strings.Contains(out, c.want) {
+			t.Errorf("%s: want %q in:\n%s", c.name, c.want, out)
+		}
+	}
+}
