@@ -71,3 +71,26 @@ func TestPatroniGetsThePasswordUnchanged(t *testing.T) {
 		}
 	}
 }
+
+func TestPostgresIsUnhealthyWithoutItsDisk(t *testing.T) {
+	const problem = "a write to . failed or took over 7 seconds"
+	for _, c := range []struct {
+		name, sync, limit string
+		wantProblem       bool
+	}{
+		{"working", "", "60", false},
+		{"failing", "exit 1", "60", true},
+		{"frozen", "exec sleep 60", "0.1", true},
+	} {
+		n := newStubbedNode(t, "timeout", "flock", "sh", "touch", "sleep")
+		n.stub("bash", "")
+		n.stub("sync", c.sync)
+		if err := os.Mkdir(n.dir+"/pg_wal", 0o700); err != nil {
+			t.Fatal(err)
+		}
+		out := n.run("postgres/health.sh", ".", "/run/", "", "timeout 7", "timeout "+c.limit)
+		if strings.Contains(out, problem) != c.wantProblem {
+			t.Errorf("with a %s disk, want a problem: %v; got:\n%s", c.name, c.wantProblem, out)
+		}
+	}
+}

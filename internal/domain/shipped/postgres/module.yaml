@@ -21,7 +21,7 @@ ports: {from: 8008, to: 8008}
 health:
   path: /readiness
   caught_up: "/read-only?lag=65536"
-  command: [bash, /etc/patroni/firewall, client, /etc/patroni/etcd] # fails if the rules cannot be applied
+  command: [sh, /etc/patroni/health, "/var/lib/postgresql/{{ placement.id }}"]
   ok_to_stop: [python3, /etc/patroni/replica.py, ok_to_stop]
   warnings: [python3, /etc/patroni/replica.py, warnings]
 database: {port: 5432}
@@ -53,6 +53,8 @@ resources:
     owner: postgres
   after: ["package:postgresql-17", "package:patroni"]
 - file: {path: /etc/patroni/access, source: access.sh}
+  after: ["package:patroni"]
+- file: {path: /etc/patroni/health, source: health.sh}
   after: ["package:patroni"]
 - file: {path: /etc/patroni/replica.py, source: replica.py}
   after: ["package:patroni"]

@@ -1,0 +1,15 @@
+#!/bin/sh
+# Checks what Patroni does not: the firewall, and that the data directory accepts writes.
+# Usage: health.sh DATA_DIRECTORY
+# shellcheck disable=SC2016 # The inner shell expands $0.
+set -eu
+
+bash /etc/patroni/firewall client /etc/patroni/etcd
+
+# On a frozen or hanging file system Patroni still answers as ready, while every commit waits. A write there
+# cannot be killed, so it runs under a lock that keeps later probes from piling up, and has none of our output.
+write='[ ! -d "$0/pg_wal" ] || { touch -c "$0" "$0/pg_wal" && sync "$0" "$0/pg_wal"; }'
+if ! timeout 7 flock /run/muster-postgres-health.lock sh -c "$write" "$1" >/dev/null 2>&1; then
+	echo "a write to $1 failed or took over 7 seconds; repair or thaw its file system, or switch the node off so that the others go on without it"
+	exit 1
+fi
