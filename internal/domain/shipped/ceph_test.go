@@ -12,7 +12,7 @@ import (
 // cephSnapshot is abridged from Ceph 18.2. It has four hosts with an OSD each, in three racks.
 const cephSnapshot = `{
 "status": {"health": {"checks": {}}, "mgrmap": {"available": true}, "pgmap": {"pgs_by_state": [{"state_name": "active+clean", "count": 8}], "num_pgs": 8}},
-"map": {"flags_set": ["sortbitwise"], "pools": [{"pool_name": "rbd", "size": 3, "crush_rule": 0}],
+"map": {"flags_set": ["sortbitwise"], "pools": [{"pool_name": "rbd", "size": 3, "min_size": 2, "crush_rule": 0}],
 	"osds": [{"osd": 0, "up": 1, "in": 1}, {"osd": 1, "up": 1, "in": 1}, {"osd": 2, "up": 1, "in": 1}, {"osd": 3, "up": 1, "in": 1}]},
 "tree": {"nodes": [{"id": -1, "name": "default", "type": "root", "children": [-8, -7, -6]},
 	{"id": -6, "name": "rack-a", "type": "rack", "children": [-5, -2]},
@@ -43,6 +43,10 @@ func TestCephOSDDecisions(t *testing.T) {
 			"0/8 placement groups are clean, 7 object copies to move; down: osd.2"},
 		{`"active+clean+scrubbing+deep", "active+clean+remapped", "stale+active+clean", "active+clean+inconsistent", "active+undersized", "unknown" | select(is_clean)`,
 			"active+clean+scrubbing+deep"},
+		{`pool_without_spare`, ""},
+		{`.map.pools[0].min_size = 3 | pool_without_spare // stall`, "pool rbd needs all its 3 copies; raise its size, or lower its min_size"},
+		{`.map.pools[0] += {size: 1, min_size: 1} | pool_without_spare`, "pool rbd has only one copy; run: ceph osd pool set rbd size 3"},
+		{`.map.pools[0].min_size = 3 | .status.pgmap.pgs_by_state[0].state_name = "peering" | pool_without_spare`, ""},
 		{`pools_for_racks`, "rbd"},
 		{`unlabel | pools_for_racks`, ""},
 		{`unlabel | evacuate(3) | pools_for_racks`, "rbd"},

@@ -68,3 +68,11 @@ def progress:
   | [.map.osds[] | .osd as $id | select(.up == 0 and .in == 1 and ($cluster | weight_of($id)) > 0) | "osd.\($id)"] as $down
   | "\($pgs.num_pgs - count_unclean)/\($pgs.num_pgs) placement groups are clean, \(($pgs.misplaced_objects // 0) + ($pgs.degraded_objects // 0)) object copies to move"
     + if $down == [] then "" else "; down: \($down | join(", "))" end;
+
+# pool_without_spare names a pool that stops serving when it loses one copy. That explains why Ceph
+# keeps an OSD running although all data is clean.
+def pool_without_spare:
+  select(count_unclean == 0)
+  | first(.map.pools[] | select(.min_size >= .size))
+  | if .size == 1 then "pool \(.pool_name) has only one copy; run: ceph osd pool set \(.pool_name) size 3"
+    else "pool \(.pool_name) needs all its \(.size) copies; raise its size, or lower its min_size" end;

@@ -227,7 +227,8 @@ ok_to_stop() {
 		changed=$(date +%s -d "$(query .map.last_up_change)")
 		[ $(($(date +%s) - changed)) -ge $statistics_lag ] || no "an OSD has just gone up or down; waiting for new statistics"
 	fi
-	answers=$(batch 'pg stat' "osd ok-to-stop: $ids") || not_yet "Ceph does not agree to stop the OSD: "
+	answers=$(batch 'pg stat' "osd ok-to-stop: $ids") ||
+		no "Ceph does not agree to stop the OSD: $(query '("stalled: " + (pool_without_spare // stall)) // progress')"
 	echo "$answers" | jq -e -L "$here" 'include "cluster"; all(.[0].pg_summary.num_pg_by_state[].name; has_all_copies)' >/dev/null ||
 		not_yet "Ceph has not finished recovering: "
 	echo "$answers" | jq -e '.[1].ok_to_stop' >/dev/null || no "some data would be unavailable without the OSD"
