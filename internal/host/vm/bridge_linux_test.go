@@ -36,3 +36,30 @@ func TestGuestReturnsToRecreatedBridge(t *testing.T) {
 		}
 	}
 }
+
+func TestFirewallCutsOffBridgedGuests(t *testing.T) {
+	const docker = `-P INPUT ACCEPT
+-P FORWARD DROP
+-A INPUT -p tcp -m tcp --dport 22 -j ACCEPT
+-A FORWARD -j DOCKER-USER
+-A FORWARD -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
+-A FORWARD -i docker0 ! -o docker0 -j ACCEPT
+-A DOCKER -d 172.17.0.2/32 ! -i docker0 -o docker0 -p tcp -m tcp --dport 80 -j ACCEPT
+-A DOCKER-USER -j RETURN
+`
+	for rules, want := range map[string]bool{
+		docker:                true,
+		"-P FORWARD ACCEPT\n": false,
+		docker + "-A FORWARD -i br0 -o br0 -j ACCEPT\n":                      false,
+		docker + "-A FORWARD -i br1 -o br1 -j ACCEPT\n":                      true,
+		docker + "-A FORWARD -i br0 ! -o br0 -j ACCEPT\n":                    true,
+		docker + "-A DOCKER-USER -i br+ -j ACCEPT\n":                         false,
+		docker + "-A FORWARD ! -i docker0 -j ACCEPT\n":                       false,
+		docker + "-A FORWARD -m physdev --physdev-is-bridged -j ACCEPT\n":    false,
+		docker + "-A FORWARD -s 192.0.2.0/24 -p tcp --dport 443 -j ACCEPT\n": false,
+	} {
+		if got := dropsBridged(rules, "br0"); got != want {
+			t.Errorf("got %v, want %v for:\n%s", got, want, rules)
+		}
+	}
+}
