@@ -57,3 +57,11 @@ func TestOverlayKeepsPeersBehindNATReachable(t *testing.T) {
 		}
 	}
 }
+
+func TestOverlayRefusesPartOfTheNodesSubnet(t *testing.T) {
+	n := newOverlayNode(t)
+	n.stub("ip", `[ "$*" != "-4 route show match 10.213.0.0/16 proto kernel" ] || echo 10.212.0.0/15 dev eth0`)
+	if calls := n.tunnel("run"); !strings.Contains(calls, "this node already uses 10.213.0.0/16") {
+		t.Errorf("the tunnel started inside the node's subnet:\n%s", calls)
+	}
+}

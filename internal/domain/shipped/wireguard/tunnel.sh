@@ -26,9 +26,10 @@ create_link() {
 }
 
 # The overlay's route and rules would cut the node off from a network that it already uses,
-# and perhaps from the control plane.
+# and perhaps from the control plane. A wider route counts only if it is that of the node's own subnet.
 check_unused() {
 	used=$(ip "$version" route show table all root "$OVERLAY_NETWORK" &&
+		ip "$version" route show match "$OVERLAY_NETWORK" proto kernel &&
 		ss -Htn state established "dst [$OVERLAY_NETWORK] and not src [$OVERLAY_NETWORK]")
 	[ -n "$used" ] || return 0
 	echo "cannot start the overlay: this node already uses $OVERLAY_NETWORK; remove the module, and add it with another network" >&2
