@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"os/user"
 	"runtime"
 	"strconv"
+	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -26,6 +28,9 @@ func lookupUser(name string) (identity, error) {
 		return identity{}, nil
 	}
 	u, err := user.Lookup(name)
+	if errors.As(err, new(user.UnknownUserError)) {
+		u, err = lookupInNameService(name)
+	}
 	if err != nil {
 		return identity{}, fmt.Errorf("--user: %w; create it with: useradd --system --no-create-home %s", err, name)
 	}
@@ -38,6 +43,17 @@ func lookupUser(name string) (identity, error) {
 		return identity{}, errors.New("--user must name an unprivileged user, not root")
 	}
 	return identity{name, uid, gid}, nil
+}
+
+// lookupInNameService finds a user in a directory such as LDAP. The package os/user reads only
+// /etc/passwd, because the booter is built without the C library.
+func lookupInNameService(name string) (*user.User, error) {
+	entry, _ := exec.Command("getent", "passwd", "--", name).Output() // prints nothing for an unknown user
+	fields := strings.Split(string(entry), ":")
+	if len(fields) < 4 || fields[0] != name {
+		return nil, user.UnknownUserError(name)
+	}
+	return &user.User{Uid: fields[2], Gid: fields[3]}, nil
 }
 
 // makeDir creates the booter's directory if necessary. It makes the given user the directory's
