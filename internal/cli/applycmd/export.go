@@ -44,6 +44,9 @@ are left out. Every value is marked as unsafe, so Ansible never runs it as a tem
 			if ansible {
 				return exportAnsible(c.Context(), a, f, host)
 			}
+			if err := f.CheckUnderstood(c.Context(), api.OpExport, new(api.Configuration)); err != nil {
+				return err
+			}
 			config, err := f.Export(c.Context())
 			if err != nil {
 				return err

@@ -216,10 +216,18 @@ func EditPolicy(ctx context.Context, f cmdutil.Fleet, edit func(*api.BootPolicy)
 			return nil
 		}
 		p.Seq = api.ExpectSeq(seq) // makes the write fail if the policy has changed since it was read
-		p, err = f.SetBootPolicy(ctx, p)
+		p, err = replacePolicy(ctx, f, p)
 		return err
 	})
 	return p, err
+}
+
+// replacePolicy stores p, unless that would erase a setting that only a newer version knows.
+func replacePolicy(ctx context.Context, f cmdutil.Fleet, p api.BootPolicy) (api.BootPolicy, error) {
+	if err := f.CheckUnderstood(ctx, api.OpBootPolicy, new(api.BootPolicy)); err != nil {
+		return p, err
+	}
+	return f.SetBootPolicy(ctx, p)
 }
 
 // setPolicy stores the policy from --file, or the current policy with the flags applied.
@@ -231,7 +239,7 @@ func (o *policyFlags) setPolicy(a *cmdutil.App, c *cobra.Command, f cmdutil.Flee
 		if p, err = readPolicy(a, o.file); err != nil {
 			return p, err
 		}
-		p, err = f.SetBootPolicy(c.Context(), p)
+		p, err = replacePolicy(c.Context(), f, p)
 		if api.IsStale(err) {
 			err = cmdutil.WithHint(err, "to replace the policy whatever has changed, remove seq from the file")
 		}

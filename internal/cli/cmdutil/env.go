@@ -93,6 +93,7 @@ type Fleet interface {
 	api.SSOService
 	Ready(ctx context.Context) error
 	Metrics(ctx context.Context) ([]byte, error)
+	CheckUnderstood(ctx context.Context, read *api.Operation, into any) error
 }
 
 // Connection holds the control plane's address and the credentials for it.

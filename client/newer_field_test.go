@@ -1,0 +1,35 @@
+package client
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+)
+
+func TestNewerSettingIsNoticed(t *testing.T) {
+	for stored, unknown := range map[string]string{
+		`{"boot_policy":{"auto_enroll":true,"networks":[{"name":"a"}],"seq":3}}`: "",
+		`{"boot_policy":{"auto_enroll":true,"later":1}}`:                         "boot_policy.later",
+		`{"boot_policy":{"networks":[{"name":"a","later":1}]}}`:                  "boot_policy.networks[0].later",
+		`{"modules":[{"later":1}]}`:                                              "modules[0].later",
+	} {
+		c, _ := newTestClient(t, func(_ int, w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == api.OpVersion.Path() {
+				fmt.Fprint(w, `{"version":"9.9.9"}`)
+				return
+			}
+			fmt.Fprint(w, stored)
+		})
+		err := c.CheckUnderstood(t.Context(), api.OpExport, new(api.Configuration))
+		if (err == nil) != (unknown == "") {
+			t.Fatalf("%s: got %v", stored, err)
+		}
+		namesBoth := strings.Contains(fmt.Sprint(err), unknown) && strings.Contains(fmt.Sprint(err), "9.9.9")
+		if err != nil && !namesBoth {
+			t.Errorf("%s: got %v, want the setting and the server's version", stored, err)
+		}
+	}
+}
