@@ -72,6 +72,24 @@ func TestNewAccountsTakeOverOldState(t *testing.T) {
 	}
 }
 
+func TestInstallWarnsOfLoginAccount(t *testing.T) {
+	script, err := os.ReadFile("muster.postinstall")
+	if err != nil {
+		t.Fatal(err)
+	}
+	local := strings.NewReplacer("/run/systemd/system", "/dev/null", "systemd-sysusers", "true").Replace(string(script))
+	for shell, want := range map[string]bool{"/bin/bash": true, "": true, "/usr/sbin/nologin": false, "/bin/false": false} {
+		fakes := `id() { :; }; getent() { echo "$2:x:1000:1000::/home/$2:` + shell + "\"; }\n"
+		out, err := exec.Command("sh", "-c", fakes+local).CombinedOutput()
+		if err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		if strings.Contains(string(out), "the account musterd has a login shell") != want {
+			t.Errorf("with the shell %q: got %q", shell, out)
+		}
+	}
+}
+
 // "muster init" edits these files on every server. If a package changed them too, even in a comment, dpkg
 // would ask which version to keep: an unattended upgrade would fail, and a wrong answer would lose the settings.
 func TestShippedSettingsNeverChange(t *testing.T) {
