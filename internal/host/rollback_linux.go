@@ -13,6 +13,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"sync"
 	"syscall"
@@ -138,6 +139,9 @@ func (r *rollback) check(ctx context.Context) (err error) {
 
 	switch {
 	case verdict == agent.Rejected || verdict == agent.Overdue:
+		if isForOtherProcessor(r.program) {
+			cause = "its program is not built for this machine's architecture, " + runtime.GOARCH
+		}
 		return r.restoreProven(cause)
 	case verdict == agent.Proven:
 		return credential.Drop(filepath.Join(r.dir, candidateFile))
@@ -145,6 +149,29 @@ func (r *rollback) check(ctx context.Context) (err error) {
 		return storeFile(filepath.Join(r.dir, candidateFile), candidate)
 	}
 	return nil
+}
+
+// isForOtherProcessor reports whether the file at path is a program for another architecture than this process has.
+func isForOtherProcessor(path string) bool {
+	program, own := elfMachine(path), elfMachine("/proc/self/exe")
+	return program != "" && own != "" && program != own
+}
+
+// elfMachine returns the field e_machine of a program's ELF header, or "" if it has no such header.
+func elfMachine(path string) string {
+	f, err := os.Open(path)
+	if err != nil {
+		return ""
+	}
+	defer f.Close()
+	var header [20]byte // e_machine is the last two of these bytes
+	if _, err := f.ReadAt(header[:], 0); err != nil {
+		return ""
+	}
+	if string(header[:4]) != "\x7fELF" {
+		return ""
+	}
+	return string(header[18:])
 }
 
 // tryConnect checks whether this version can reach the control plane.

@@ -197,3 +197,19 @@ func TestSavedAgentCanRun(t *testing.T) {
 		}
 	}
 }
+
+func TestProgramForOtherProcessor(t *testing.T) {
+	if isForOtherProcessor("/proc/self/exe") {
+		t.Error("the running program is taken for another architecture's")
+	}
+	const sparc = "\x7fELF\x02\x01\x01\x00\x00\x00\x00\x00\x00\x00\x00\x00\x02\x00\x2b\x00"
+	for content, want := range map[string]bool{sparc: true, "#!/bin/sh\nexec something else\n": false, "": false} {
+		path := filepath.Join(t.TempDir(), "muster-host")
+		if err := os.WriteFile(path, []byte(content), 0o755); err != nil {
+			t.Fatal(err)
+		}
+		if got := isForOtherProcessor(path); got != want {
+			t.Errorf("%q: got %v, want %v", content, got, want)
+		}
+	}
+}
