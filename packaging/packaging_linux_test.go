@@ -90,6 +90,33 @@ func TestInstallWarnsOfLoginAccount(t *testing.T) {
 	}
 }
 
+func TestUpgradeLeavesStoppedAgentStopped(t *testing.T) {
+	dir := t.TempDir()
+	run := func(name, state string, args ...string) string {
+		script, err := os.ReadFile(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		fake := "systemctl() { case $1 in is-active) echo " + state + " ;; start) echo STARTED ;; esac; }\n"
+		local := strings.NewReplacer("/run/systemd/system", dir, "/run", dir).Replace(string(script))
+		out, err := exec.Command("sh", append([]string{"-c", fake + local, name}, args...)...).CombinedOutput()
+		if err != nil {
+			t.Fatalf("%s: %v: %s", name, err, out)
+		}
+		return string(out)
+	}
+	for _, c := range []struct {
+		action, state string
+		starts        bool
+	}{{"upgrade", "inactive", false}, {"remove", "inactive", true}, {"upgrade", "failed", true}} {
+		run("muster-host.preremove", c.state, c.action)
+		out := run("muster-host.postinstall", c.state, "configure", "1.0.0")
+		if strings.Contains(out, "STARTED") != c.starts {
+			t.Errorf("%+v: got %q", c, out)
+		}
+	}
+}
+
 // "muster init" edits these files on every server. If a package changed them too, even in a comment, dpkg
 // would ask which version to keep: an unattended upgrade would fail, and a wrong answer would lose the settings.
 func TestShippedSettingsNeverChange(t *testing.T) {
