@@ -146,6 +146,9 @@ func mmdebstrapError(stderr string, exit error) error {
 // runMmdebstrap runs mmdebstrap and saves the reproducible part of its output as a compressed tar
 // archive. archivePath is the path of the archive, which is created atomically.
 func runMmdebstrap(ctx context.Context, args []string, epoch time.Time, archivePath string) error {
+	if err := checkRunsPrograms(os.TempDir()); err != nil {
+		return err
+	}
 	c := exec.CommandContext(ctx, "mmdebstrap", args...)
 	c.Env = append(os.Environ(), "LC_ALL=C", "SOURCE_DATE_EPOCH="+strconv.FormatInt(epoch.Unix(), 10))
 	cancelAsGroup(c) // lets mmdebstrap unmount and remove its temporary root after a cancellation
@@ -173,6 +176,23 @@ func runMmdebstrap(ctx context.Context, args []string, epoch time.Time, archiveP
 		return fmt.Errorf("processing mmdebstrap output: %w", err)
 	}
 	return os.Rename(tmp, archivePath)
+}
+
+// checkRunsPrograms returns an error unless programs can run from the temporary directory dir. mmdebstrap
+// assembles the root file system there, and would only report that dpkg has failed.
+func checkRunsPrograms(dir string) error {
+	f, err := os.CreateTemp(dir, "muster-")
+	if err != nil {
+		return fmt.Errorf("cannot use the temporary directory: %w; set TMPDIR to another", err)
+	}
+	defer os.Remove(f.Name())
+	if err := errors.Join(f.Chmod(0o700), f.Close()); err != nil {
+		return err
+	}
+	if _, err := exec.LookPath(f.Name()); errors.Is(err, os.ErrPermission) {
+		return fmt.Errorf("programs cannot run in %s; set TMPDIR to a directory that is not mounted noexec", dir)
+	}
+	return nil
 }
 
 // writeTar writes a zstd-compressed tar archive. Unless isLast is true, it omits the end-of-archive

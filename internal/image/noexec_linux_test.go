@@ -1,0 +1,33 @@
+package image
+
+import (
+	"fmt"
+	"runtime"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+)
+
+func TestTemporaryDirectoryMountedNoexec(t *testing.T) {
+	dir := t.TempDir()
+	if err := checkRunsPrograms(dir); err != nil {
+		t.Fatal(err)
+	}
+	runtime.LockOSThread() // the thread gets its own mounts, and ends with the test
+	if err := syscall.Unshare(syscall.CLONE_NEWNS); err != nil {
+		t.Skipf("cannot create a mount namespace: %v", err)
+	}
+	if err := syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""); err != nil {
+		t.Skipf("cannot make the mounts private: %v", err)
+	}
+	if err := syscall.Mount("tmpfs", dir, "tmpfs", syscall.MS_NOEXEC, ""); err != nil {
+		t.Skipf("cannot mount a file system: %v", err)
+	}
+	defer syscall.Unmount(dir, syscall.MNT_DETACH)
+	t.Setenv("TMPDIR", dir)
+	err := runMmdebstrap(t.Context(), []string{"--version"}, time.Time{}, dir+"/base")
+	if !strings.Contains(fmt.Sprint(err), "mounted noexec") {
+		t.Errorf("got %v, want the mount option", err)
+	}
+}
