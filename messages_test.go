@@ -25,7 +25,7 @@ var outputReaders = map[string]string{
 	"cmd/musterd.hideConnectionString":                        "cobra",
 	"internal/control/bmc.handshakeError":                     "crypto/tls",
 	"internal/control/db.classifyConnError":                   "pgx",
-	"internal/control/db.hideRejectedSetting":                 "PgBouncer",
+	"internal/control/db.explainConnectError":                 "PgBouncer",
 	"internal/control/db.parsePostgres":                       "pgx",
 	"internal/control/httpapi.classifyMessage":                "huma",
 	"internal/control/sso.checkRedirect":                      "an OpenID Connect provider",
@@ -34,11 +34,13 @@ var outputReaders = map[string]string{
 	"internal/host/burnjob.parseFio":                          "fio",
 	"internal/host/cloudinit.classifyLine":                    "cloud-init",
 	"internal/host/driver/container.isAuthFailure":            "Docker and Podman",
-	"internal/host/driver/packages.parseSimulation":           "apt",
 	"internal/host/driver/packages.Driver.simulateDnfUpgrade": "dnf",
+	"internal/host/driver/packages.parseSimulation":           "apt",
 	"internal/host/initrd.modprobeFailures":                   "modprobe",
 	"internal/host/storage.parseStatus":                       "zpool",
+	"internal/host/vm.dropsBridged":                           "iptables",
 	"internal/host/vm.volume.size":                            "qemu-img",
+	"internal/image.mmdebstrapError":                          "mmdebstrap",
 	"internal/proto/setup.parseSentinelLine":                  "the setup script", // its last line has a fixed format
 	"internal/sim/ipmisim.BMC.serveChassis":                   "ipmi_sim",
 }

@@ -6,6 +6,8 @@ import (
 	"os"
 	"sync"
 	"time"
+
+	"muster.internal/internal/sys/safego"
 )
 
 // answerTimeout is how long Inspect waits for a disk. It allows for a sleeping hard disk to spin up.
@@ -30,23 +32,25 @@ func Inspect[T any](path string, read func(*os.File) (T, error)) (T, error) {
 	}
 	var value T
 	done := make(chan error, 1)
-	go func() {
+	openAndRead := func() error {
 		f, err := os.Open(path)
-		if err == nil {
-			value, err = read(f)
-			f.Close()
+		if err != nil {
+			return err
 		}
-		done <- err
-	}()
+		defer f.Close()
+		value, err = read(f)
+		return err
+	}
+	safego.Go(nil, func() { done <- safego.Call(openAndRead) })
 	select {
 	case err := <-done:
 		return value, err
 	case <-time.After(answerTimeout):
 		unanswered.Store(path, true)
-		go func() {
+		safego.Go(nil, func() {
 			<-done
 			unanswered.Delete(path)
-		}()
+		})
 		return nothing, noAnswer
 	}
 }

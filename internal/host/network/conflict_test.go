@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/testbed"
 )
 
 func TestAddressOfAnotherMachineFailsTheChange(t *testing.T) {
@@ -43,6 +44,7 @@ func TestAddressOfAnotherMachineFailsTheChange(t *testing.T) {
 }
 
 func TestProbeForReal(t *testing.T) {
+	testbed.Part(t, "drivers")
 	hosttest.RequirePrograms(t, "ip")
 	if !hosttest.InNamespaces(t, syscall.CLONE_NEWNET, func() {}, func() {}) {
 		return

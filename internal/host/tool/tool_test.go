@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"muster.internal/internal/testbed"
 )
 
 func TestDaemonOutlivesItsDetachedCommand(t *testing.T) {
@@ -19,15 +21,12 @@ func TestDaemonOutlivesItsDetachedCommand(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "returned"), nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-		status, err := os.ReadFile(filepath.Join(dir, "status"))
-		if err != nil {
-			continue
-		}
-		if string(status) != "0\n" {
-			t.Errorf("the daemon's write ended with status %s", status)
-		}
-		return
+	var status []byte
+	testbed.WaitForSuccess(t, "the daemon's write ends", func() (err error) {
+		status, err = os.ReadFile(filepath.Join(dir, "status"))
+		return err
+	})
+	if string(status) != "0\n" {
+		t.Errorf("the daemon's write ended with status %s", status)
 	}
-	t.Fatal("the daemon's write is blocked")
 }

@@ -128,21 +128,16 @@ func testStuckStart(t *testing.T, s *Driver) {
 		t.Fatal(err, string(out))
 	}
 	// The clock of file times is coarse, so write the correction until it counts as later than the start.
-	for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
+	testbed.WaitFor(t, "the start counts as outdated", func() bool {
 		u, err := s.readUnit("stuck.service")
 		if err != nil {
 			t.Fatal(err)
 		}
-		if s.isStartOutdated(u) {
-			break
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("the start does not count as outdated: %+v", u)
-		}
 		if u.isStarting() {
 			writeUnit(t, "stuck.service", "[Service]\nExecStart=/bin/sleep 1000"+installSection)
 		}
-	}
+		return s.isStartOutdated(u)
+	})
 	declare(t, s, "stuck.service", true, true)
 	declare(t, s, "stuck.service", false, false)
 }
