@@ -66,6 +66,11 @@ func (u *agentUpdater) Create(r *resource.Resource, text string) error { return 
 // and turns to the machine's package sources only if the control plane says that it lacks that version.
 // Otherwise an outage, or someone who blocks the connection, would decide which file is installed.
 func (u *agentUpdater) Update(r *resource.Resource, text string, current resource.State) error {
+	if startsDocker(r) {
+		if err := checkDockerRange(u.dir); err != nil {
+			return err
+		}
+	}
 	if r.Ref() != resource.AgentPackage || r.Package.Version == "" {
 		return u.Resources.Update(r, text, current)
 	}
