@@ -261,6 +261,17 @@ func (u *unit) isRunning() bool {
 // hasProcesses is like isRunning, but includes a unit that is starting or stopping.
 func (u *unit) hasProcesses() bool { return u.active != "inactive" && u.active != "failed" }
 
+// countsAsRunning is like isRunning, but a unit that is declared not to run is not stopped while it is starting
+// or waits for its restart. A oneshot unit may finish, because a timer's job is starting for as long as it works.
+func (s *Driver) countsAsRunning(u *unit) bool {
+	isJobAtWork := u.serviceType == "oneshot" && !strings.HasPrefix(u.sub, "auto-restart")
+	if u.isRunning() || isJobAtWork {
+		return u.isRunning()
+	}
+	r := s.declarationOf(u)
+	return r != nil && !r.KeepsRunning() && u.hasProcesses()
+}
+
 // Read returns whether a service is enabled and running, and why it failed, if it did. It returns nil if
 // the unit does not exist and is not blocked, that is, has no drop-in file from the agent that keeps it from
 // starting.
@@ -290,7 +301,7 @@ func (s *Driver) Read(name string) (resource.State, error) {
 		return state, nil
 	}
 	state[resource.FieldEnabled] = resource.YesNo(u.isEnabled())
-	state[resource.FieldRunning] = resource.YesNo(u.isRunning())
+	state[resource.FieldRunning] = resource.YesNo(s.countsAsRunning(u))
 	if u.isRunning() {
 		state[resource.FieldInstance] = hex.EncodeToString(u.invocation)
 		if u.restarts >= agent.CrashLoopRestarts && u.uptime < agent.CrashLoopUptime {
