@@ -292,7 +292,7 @@ func (p *Driver) PutFile(f *resource.File, text string, adopt bool, current reso
 		hash = resource.ChecksumHash(f.SHA256)
 		file.write = func(to *os.File) error { return download.Verified(to, f.URL, hash, download.DefaultLimits) }
 	}
-	if current[resource.FieldContent] == hash {
+	if current[resource.FieldContent] == hash && !mayHaveFormerWriter(dir, name, a) {
 		// The content is already right, so only the owner and mode need to be set.
 		p.pending.addMetadata(f.Path)
 		return safepath.WrapErrno("change", f.Path, safepath.SetAccess(dir, name, unix.O_RDONLY, a))
@@ -302,6 +302,19 @@ func (p *Driver) PutFile(f *resource.File, text string, adopt bool, current reso
 		file.check = func(temp string) error { return runValidator(f, temp) }
 	}
 	return p.writeAtomically(dir, name, f.Path, file)
+}
+
+// mayHaveFormerWriter reports whether a file must be replaced to get the wanted permissions. Whoever has it open
+// can still write to it after chown or chmod, and would then choose what another account runs or trusts.
+func mayHaveFormerWriter(dir int, name string, want safepath.Permissions) bool {
+	var st unix.Stat_t
+	if unix.Fstatat(dir, name, &st, unix.AT_SYMLINK_NOFOLLOW) != nil {
+		return false // the change of its permissions reports the error
+	}
+	leavesItsOwner := st.Uid != 0 && int(st.Uid) != want.UID
+	othersCouldWrite := st.Mode&0o022 != 0
+	isPrivileged := want.Mode&(unix.S_ISUID|unix.S_ISGID) != 0
+	return leavesItsOwner || (othersCouldWrite && isPrivileged)
 }
 
 // runValidator runs a file's validate command on the temporary copy. The output for a

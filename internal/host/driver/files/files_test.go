@@ -108,6 +108,27 @@ func TestPutFileKeepsLabels(t *testing.T) {
 	}
 }
 
+func TestFormerOwnerCannotWriteThroughOpenFile(t *testing.T) {
+	p, dir := newTestPathDriver(t)
+	path := filepath.Join(dir, "a")
+	mustPutFile(t, p, ownFile(path, "0755"), "good")
+	if err := os.Chown(path, 12345, -1); err != nil {
+		t.Skip("only root can give a file away")
+	}
+	held, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer held.Close()
+	mustPutFile(t, p, ownFile(path, "4755"), "good")
+	if _, err := held.WriteString("evil"); err != nil {
+		t.Fatal(err)
+	}
+	if text, _ := os.ReadFile(path); string(text) != "good" {
+		t.Errorf("the file has %q", text)
+	}
+}
+
 // A replaced file that inherited its directory's label could become unreadable to its
 // service.
 func TestPutFileKeepsSELinuxLabel(t *testing.T) {
