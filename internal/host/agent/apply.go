@@ -270,8 +270,22 @@ func (a *applier) applyAndReport(r *resource.Resource, ref resource.Ref, dirs ma
 			a.locked[ref] = line.Locked
 		}
 	}
-	a.report.Lines = append(a.report.Lines, a.withRemarks(line))
+	line = a.withRemarks(line)
+	// A fault comes after the failures above, so that it neither skips nor stops the dependents.
+	if verifier, ok := a.machine.(Verifier); ok && isAsDeclared(line.Outcome) && !a.DryRun {
+		if err := verifier.Verify(r); err != nil {
+			line.Outcome = resource.OutcomeFailed
+			line.AddReason(err.Error())
+		}
+	}
+	a.report.Lines = append(a.report.Lines, line)
 	return nil
+}
+
+// A Verifier is a Resources that notices faults which no apply can repair.
+type Verifier interface {
+	// Verify returns an error if a resource is as declared, but does not serve its purpose.
+	Verify(r *resource.Resource) error
 }
 
 // isApplyFailure reports whether the agent failed to apply or to verify the resource of a report

@@ -192,6 +192,7 @@ var (
 	_ agent.KeyRestorer       = (*Resources)(nil)
 	_ agent.PackageMarker     = (*Resources)(nil)
 	_ agent.Remarker          = (*Resources)(nil)
+	_ agent.Verifier          = (*Resources)(nil)
 )
 
 // A Config holds what the drivers need.
@@ -280,6 +281,17 @@ func (m *Resources) RestoreKeys(o resource.Owned, former resource.State) error {
 // RevokeKeys implements agent.KeyRestorer.
 func (m *Resources) RevokeKeys(o resource.Owned, declared []string) (bool, error) {
 	return m.accounts.RevokeKeys(o, declared)
+}
+
+// Verify implements agent.Verifier.
+func (m *Resources) Verify(r *resource.Resource) error {
+	switch {
+	case r.Disk != nil:
+		return m.disks.CheckWritable(r.Disk.Path)
+	case r.User != nil && r.User.SSHKeys != nil:
+		return m.accounts.CheckKeysFile(r.User)
+	}
+	return nil
 }
 
 // Remarks implements agent.Remarker.

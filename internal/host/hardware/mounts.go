@@ -12,7 +12,10 @@ import (
 
 // A Mount is one line of the kernel's mount table (proc_pid_mountinfo(5)). Its paths keep the table's
 // escapes, such as \040 for a space.
-type Mount struct{ Device, Root, Path, Filesystem, Source string }
+type Mount struct {
+	Device, Root, Path, Filesystem, Source string
+	Options                                string // of the file system, not of this mount of it
+}
 
 // EscapeMount escapes a path as the kernel's mount tables do.
 func EscapeMount(path string) string {
@@ -26,7 +29,8 @@ func ReadMounts(proc fs.FS) (all []Mount, err error) {
 		f := strings.Fields(line)
 		// A variable number of optional fields ends with "-". The file system's type and source follow.
 		if i := slices.Index(f, "-"); i >= 5 && i+2 < len(f) {
-			all = append(all, Mount{Device: f[2], Root: f[3], Path: f[4], Filesystem: f[i+1], Source: f[i+2]})
+			options := strings.Join(f[i+3:], ",")
+			all = append(all, Mount{Device: f[2], Root: f[3], Path: f[4], Filesystem: f[i+1], Source: f[i+2], Options: options})
 		}
 	}
 	return all, err

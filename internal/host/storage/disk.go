@@ -123,6 +123,26 @@ func (k *DiskDriver) Read(at string) (resource.State, error) {
 	return s, nil
 }
 
+// CheckWritable returns an error if the file system at a path has become read-only. The agent does not
+// remount it, because writing to a damaged file system can destroy more of it.
+func (k *DiskDriver) CheckWritable(at string) error {
+	all, err := k.m.mountsAt(at)
+	if err != nil {
+		return err
+	}
+	if len(all) == 0 {
+		return nil
+	}
+	mount := all[len(all)-1]
+	options := strings.Split(mount.Options, ",")
+	// Since Linux 6.15, ext4 stays "rw" after an error, and adds emergency_ro.
+	isReadOnly := slices.Contains(options, "ro") || slices.Contains(options, "emergency_ro")
+	if isReadOnly && !holdsDevice(mount) {
+		return fmt.Errorf("the file system on %s is read-only, as after an I/O error; see the kernel's log, and check the disk", mount.Source)
+	}
+	return nil
+}
+
 // mountedAt returns the state of the topmost mount at a path, and the disk that the mount is on. The state is
 // nil if nothing is mounted there. If the disk was pulled, the state has the ID resource.Gone and the disk is zero.
 func (m *DataDisks) mountedAt(at string) (resource.State, api.Disk, error) {

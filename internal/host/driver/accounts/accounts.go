@@ -21,11 +21,12 @@ type Driver struct {
 	users, groups *passwd.Cache
 	originals     string              // the directory for backups of SSH keys
 	declared      []resource.Resource // the resources being applied, which Expect sets
+	sshdDir       string              // the directory of sshd's configuration
 }
 
 // New returns a driver. The argument originals names the directory for backups of SSH keys.
 func New(originals string, users, groups *passwd.Cache) *Driver {
-	return &Driver{users: users, groups: groups, originals: originals}
+	return &Driver{users: users, groups: groups, originals: originals, sshdDir: "/etc/ssh"}
 }
 
 // Expect sets the declaration that is about to be applied.

@@ -1,0 +1,18 @@
+package storage
+
+import (
+	"testing"
+	"testing/fstest"
+
+	"muster.internal/internal/host/hardware"
+)
+
+func TestReadOnlyFilesystemIsAFault(t *testing.T) {
+	for options, fails := range map[string]bool{"rw,errors=remount-ro": false, "ro,errors=remount-ro": true, "rw,emergency_ro": true} {
+		proc := fstest.MapFS{"self/mountinfo": {Data: []byte("30 1 8:16 / /srv/d rw,noatime - ext4 /dev/sdb " + options + "\n")}}
+		k := NewDiskDriver(&DataDisks{System: &hardware.System{Proc: proc}}, t.TempDir())
+		if err := k.CheckWritable("/srv/d"); (err != nil) != fails {
+			t.Errorf("%s: %v", options, err)
+		}
+	}
+}
