@@ -282,3 +282,29 @@ func TestBackupRefusesURL(t *testing.T) {
 	recipient, _ := newBackupKey(t)
 	wantRun(t, exitFailure, "must be a local file", "backup", "--dir", t.TempDir(), "--recipient", recipient, "s3://bucket/muster.age")
 }
+
+func TestBackupOfDamagedDatabaseKeepsTheGoodArchive(t *testing.T) {
+	t.Parallel()
+	source, work := newStateDir(t), t.TempDir()
+	recipient, identity := newBackupKey(t)
+	name := func(day int) string { return filepath.Join(work, fmt.Sprintf("muster-2020-01-%02d-000000.age", day)) }
+	args := []string{"backup", "--dir", source, "--recipient", recipient, "--keep=0s"}
+	wantRun(t, 0, "Wrote", append(args, name(1))...)
+
+	database := filepath.Join(source, "muster.db")
+	var page, size int
+	check(t, db.WithMigrator(t.Context(), database, func(_ *goose.Provider, raw *sql.DB) {
+		const findIndex = "SELECT rootpage, page_size FROM sqlite_schema, pragma_page_size WHERE type = 'index' AND tbl_name = 'enrollment_tokens'"
+		check(t, raw.QueryRow(findIndex).Scan(&page, &size))
+	}))
+	content, err := os.ReadFile(database)
+	check(t, err)
+	clear(content[(page-1)*size : page*size])
+	check(t, os.WriteFile(database, content, 0o600))
+
+	wantRun(t, 1, "failed its integrity check", append(args, name(2))...)
+	wantRun(t, 1, "failed its integrity check", append(args, name(3))...)
+	_, err = os.Stat(name(1))
+	check(t, err)
+	wantRun(t, 0, "Restored", "restore", "--dir", t.TempDir(), "--identity", identity, name(3))
+}

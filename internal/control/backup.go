@@ -61,6 +61,10 @@ func Backup(ctx context.Context, cfg Config, file string, recipientKeys []age.Re
 	if err != nil {
 		b.Warnings = append(b.Warnings, "the next backup cannot check that its disk is mounted: "+err.Error())
 	}
+	if b.damage != nil {
+		return b.BackupSummary, fmt.Errorf("wrote %s, but the database failed its integrity check: %w; "+
+			"check the disk, and replace the database by restoring this archive or, if that fails, an earlier one", file, b.damage)
+	}
 	if len(b.Missing) > 0 {
 		return b.BackupSummary, nil
 	}
@@ -87,6 +91,7 @@ type backupJob struct {
 	hasCurrentSchema bool                   // the database has all migrations that this program knows
 	used             []string               // the digests that images and packages refer to
 	blobs            map[string][]blob.Info // the blobs to copy, by the name of their store
+	damage           error                  // what the integrity check of the database found
 }
 
 // run deletes the expired archives and writes the new one.
@@ -132,7 +137,8 @@ func (b *backupJob) run(ctx context.Context, file string, keep time.Duration) (e
 			if lacksBlob && b.sawRemoval(ctx) {
 				return false, errRemovedMeanwhile
 			}
-			return len(b.Missing) == 0, err // the first result says whether the archive is complete
+			isComplete := len(b.Missing) == 0 && b.damage == nil
+			return isComplete, err
 		})
 		if err != errRemovedMeanwhile {
 			break
@@ -183,6 +189,8 @@ func (b *backupJob) write(ctx context.Context, out io.Writer) error {
 	// The blobs are copied after the database snapshot is closed. That is safe, because a blob's content
 	// never changes.
 	if err := db.WithExport(ctx, b.cfg.storeURL(), func(e *db.Export) (err error) {
+		// A damaged database is still saved, because its rows may all be intact.
+		b.damage = e.CheckIntegrity()
 		if err := b.describe(ctx, e); err != nil {
 			return err
 		}

@@ -29,8 +29,9 @@ type Export struct {
 	// Migrations lists the migrations that the database has run, in ascending order.
 	Migrations []int64
 
-	tx     *sql.Tx
-	tables []string
+	tx       *sql.Tx
+	tables   []string
+	isSQLite bool
 }
 
 // ErrNoDatabase is returned for a database that musterd has never used.
@@ -55,7 +56,7 @@ func WithExport(ctx context.Context, url string, f func(*Export) error) error {
 	if err := d.allowLongTransaction(ctx, tx); err != nil {
 		return err
 	}
-	e := &Export{tx: tx, ReadTx: &ReadTx{ctx: ctx, rows: func(q *Query, args []any) (*sql.Rows, error) {
+	e := &Export{tx: tx, isSQLite: !d.Shared(), ReadTx: &ReadTx{ctx: ctx, rows: func(q *Query, args []any) (*sql.Rows, error) {
 		return tx.QueryContext(ctx, d.engine.rewritePlaceholders(q.Text), args...)
 	}}}
 	if e.tables, err = d.listTables(ctx, tx); err != nil {
@@ -77,6 +78,22 @@ func WithExport(ctx context.Context, url string, f func(*Export) error) error {
 // AuditArchives returns the records of the archives into which old audit entries were moved.
 func (e *Export) AuditArchives() ([]Archive, error) {
 	return Select[Archive](e, archivesAfterQuery, 0, math.MaxInt32)
+}
+
+// CheckIntegrity returns an error if a SQLite database is damaged. Reading every row does not show that,
+// because a damaged page can yield wrong or repeated rows. PostgreSQL is not checked.
+func (e *Export) CheckIntegrity() error {
+	if !e.isSQLite {
+		return nil
+	}
+	var finding string
+	if err := e.tx.QueryRowContext(e.ctx, "PRAGMA integrity_check(1)").Scan(&finding); err != nil {
+		return err
+	}
+	if finding != "ok" {
+		return errors.New(strings.ReplaceAll(finding, "\n", " "))
+	}
+	return nil
 }
 
 // EachChunk calls f with the rows of every table.
