@@ -308,3 +308,15 @@ func TestBackupOfDamagedDatabaseKeepsTheGoodArchive(t *testing.T) {
 	check(t, err)
 	wantRun(t, 0, "Restored", "restore", "--dir", t.TempDir(), "--identity", identity, name(3))
 }
+
+func TestRefusingBucketPreventsNeitherStartNorBackup(t *testing.T) {
+	source, archive := newStateDir(t), filepath.Join(t.TempDir(), "archive")
+	recipient, identity := newBackupKey(t)
+	blobtest.InMemory(t)
+	const bucket = "s3://deleted"
+	c, err := control.Open(t.Context(), control.Config{Dir: source, Blobs: bucket})
+	check(t, err)
+	check(t, c.Close())
+	wantRun(t, 1, "lacks all images", "backup", "--dir", source, "--blobs", bucket, "--recipient", recipient, archive)
+	wantRun(t, 0, "NoSuchBucket", "restore", "--dir", t.TempDir(), "--identity", identity, archive)
+}

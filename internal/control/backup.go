@@ -92,6 +92,7 @@ type backupJob struct {
 	used             []string               // the digests that images and packages refer to
 	blobs            map[string][]blob.Info // the blobs to copy, by the name of their store
 	damage           error                  // what the integrity check of the database found
+	storageFailure   error                  // why an earlier attempt could not read the bucket
 }
 
 // run deletes the expired archives and writes the new one.
@@ -140,6 +141,10 @@ func (b *backupJob) run(ctx context.Context, file string, keep time.Duration) (e
 			isComplete := len(b.Missing) == 0 && b.damage == nil
 			return isComplete, err
 		})
+		if errors.Is(err, blob.ErrUnavailable) {
+			b.storageFailure = err // the next attempt saves the database and the keys without the blobs
+			continue
+		}
 		if err != errRemovedMeanwhile {
 			break
 		}
@@ -223,6 +228,11 @@ func (b *backupJob) describe(ctx context.Context, e *db.Export) (err error) {
 	}
 	if b.Seq == 0 { // the audit log is empty, so no server has ever used this database
 		return db.ErrNoDatabase
+	}
+	if b.storageFailure != nil {
+		b.used, b.blobs = nil, nil
+		b.Missing = []string{fmt.Sprintf("all images, packages and audit archives (%v)", b.storageFailure)}
+		return nil
 	}
 	used, err := usedBlobs(e)
 	if err != nil {

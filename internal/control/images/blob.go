@@ -118,8 +118,8 @@ const (
 // ShareBlobsAdvice is the remedy for replicas that each keep blobs in their own directory.
 const ShareBlobsAdvice = "replicas must share their images: start each with --blobs s3://BUCKET/PREFIX"
 
-// OpenBlobs opens the blob storage at location; see blob.Open. If the S3 server is down, it only logs a
-// warning, because running nodes do not need the server. It fails if the server refuses the settings.
+// OpenBlobs opens the blob storage at location; see blob.Open. If the S3 server is down or refuses the
+// credentials, it only logs a warning, because running nodes do not need the server.
 func (s *Service) OpenBlobs(ctx context.Context, location string) (err error) {
 	if s.Blobs, err = blob.Open(s.Dir, location); err != nil {
 		return err
@@ -132,8 +132,8 @@ func (s *Service) OpenBlobs(ctx context.Context, location string) (err error) {
 	if copied > 0 {
 		s.Log.Info("copied blobs from the state directory to the bucket", "blobs", copied)
 	}
-	if errors.Is(err, blob.ErrUnavailable) && !errors.Is(err, blob.ErrRefused) {
-		s.Log.Warn("images cannot be added or downloaded until the S3 server responds", "error", err)
+	if errors.Is(err, blob.ErrUnavailable) {
+		s.Log.Warn("images cannot be added or downloaded until the S3 storage works", "error", err)
 		return nil
 	}
 	if err != nil {
