@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
+	"strings"
 
 	"github.com/coreos/go-oidc/v3/oidc"
 	"golang.org/x/oauth2"
@@ -53,6 +55,7 @@ func (c *Client) identify(ctx context.Context, token *oauth2.Token, nonce string
 	if fromUserInfo, err = p.userInfo(ctx, token, idToken.Subject); err != nil {
 		return Identity{}, providerError("UserInfo", err)
 	}
+	dropUnverifiedEmail(fromToken, fromUserInfo)
 	text := func(name string) string { return cmp.Or(fromToken.text(name), fromUserInfo.text(name)) }
 	groups := slices.Concat(fromToken.list(c.cfg.GroupsClaim), fromUserInfo.list(c.cfg.GroupsClaim))
 	slices.Sort(groups)
@@ -81,6 +84,20 @@ func (p *provider) userInfo(ctx context.Context, token *oauth2.Token, subject st
 }
 
 type claims map[string]any
+
+// dropUnverifiedEmail deletes every claim that holds an address which the provider marks as unverified.
+// Anybody can enter such an address, so it must neither name an operator nor count as a group.
+func dropUnverifiedEmail(token, userInfo claims) {
+	mark := cmp.Or(token["email_verified"], userInfo["email_verified"])
+	isUnverified := mark == false || mark == "false" // some providers send a string, and many send nothing
+	address := cmp.Or(token.text("email"), userInfo.text("email"))
+	if !isUnverified || address == "" {
+		return
+	}
+	for _, c := range []claims{token, userInfo} {
+		maps.DeleteFunc(c, func(name string, _ any) bool { return strings.EqualFold(c.text(name), address) })
+	}
+}
 
 func (c claims) text(name string) string {
 	s, _ := c[name].(string)

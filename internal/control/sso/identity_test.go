@@ -61,3 +61,20 @@ func TestLoginFollowsTheProvidersKeys(t *testing.T) {
 		t.Errorf("a key for another algorithm: %v", err)
 	}
 }
+
+func TestUnverifiedEmailIsDropped(t *testing.T) {
+	const address = "maria@example.com"
+	for mark, want := range map[any]string{false: "", "false": "", true: address, "true": address, nil: address} {
+		token := claims{"email": address, "preferred_username": address, "groups": []any{"ops"}}
+		userInfo := claims{"email": address, "email_verified": mark}
+		dropUnverifiedEmail(token, userInfo)
+		for _, got := range []string{token.text("email"), token.text("preferred_username"), userInfo.text("email")} {
+			if got != want {
+				t.Errorf("email_verified %#v: got %q, want %q", mark, got, want)
+			}
+		}
+		if len(token.list("groups")) != 1 {
+			t.Errorf("email_verified %#v: the groups were dropped", mark)
+		}
+	}
+}
