@@ -1,8 +1,10 @@
 package pki
 
 import (
+	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/pem"
 	"io"
 	"log"
 	"net/http"
@@ -141,5 +143,25 @@ func TestClientPinsAuthority(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 		cl.Close()
+	}
+}
+
+func TestNodeCertificateMayOutlastTheCA(t *testing.T) {
+	ca := newCA(t, 1, time.Now())
+	lastDay := func() time.Time { return ca.Certificate.NotAfter.Add(-24 * time.Hour) }
+	a, err := OpenAuthority(t.TempDir(), nil, []CA{ca}, lastDay, lastDay)
+	if err != nil {
+		t.Fatal(err)
+	}
+	request, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, ca.Key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, err := a.Sign(ca, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: request})), "node", "key")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if expired, err := a.Verify(c); expired || err != nil {
+		t.Errorf("expired: %v, error: %v", expired, err)
 	}
 }

@@ -65,7 +65,7 @@ func (a *Authority) Verify(c *x509.Certificate) (expired bool, err error) {
 	invalid := api.Problemf(api.CodeUnauthenticated, "the client certificate is not a node certificate of this control plane")
 	options := x509.VerifyOptions{
 		Roots:       a.certPool(),
-		CurrentTime: c.NotAfter, // accept an expired certificate here, and report its expiry below
+		CurrentTime: c.NotBefore, // c may outlast the CA, and its own expiry is reported below
 		KeyUsages:   []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
 	if _, err := c.Verify(options); err != nil {
