@@ -49,6 +49,10 @@ func Survey(ctx context.Context, declaredUnits map[string]bool) api.Services {
 		u.Aliases = append(u.Aliases, alias)
 		units[name] = u
 	}
+	if err := addNetworks(units); err != nil {
+		return api.Services{Unchecked: "cannot list its networks: " + err.Error()}
+	}
+	installed = append(installed, networkTemplate+".service") // a rollout misses only the instances of an installed template
 	return agent.DescribeServices(units, installed, declaredUnits)
 }
 
