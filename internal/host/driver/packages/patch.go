@@ -398,11 +398,15 @@ func (r *patchRun) dropRemoved() error {
 	}
 	r.plan.Updates = slices.DeleteFunc(r.plan.Updates, func(u api.PackageUpdate) bool {
 		// An update can change a package's architecture to or from "all" or "noarch".
-		if u.Arch == r.anyArch {
-			return installed[u.Name] == ""
-		}
 		prefix := u.Name + r.archSeparator
-		return installed[prefix+u.Arch] == "" && installed[prefix+r.anyArch] == ""
+		isRemoved := installed[prefix+u.Arch] == "" && installed[prefix+r.anyArch] == ""
+		if u.Arch == r.anyArch {
+			isRemoved = installed[u.Name] == ""
+		}
+		if isRemoved {
+			r.skip(u, "not installed")
+		}
+		return isRemoved
 	})
 	return nil
 }

@@ -286,7 +286,7 @@ func TestAptPatchLeavesOutWhatWasRemovedBeforeItsTurn(t *testing.T) {
 	h.offer(deb("app", "2"), deb("removed", "2"))
 	h.succeed(api.PatchPrepare)
 	hosttest.Sh(t, "dpkg --root="+h.packages.root+" --log=/dev/null --purge removed")
-	if r := h.complete("app=2"); r.Updates != 1 {
+	if r := h.complete("app=2"); r.Updates != 1 || r.Skipped != "removed (not installed)" {
 		t.Errorf("%+v", r)
 	}
 }
