@@ -209,7 +209,7 @@ func (rr *rebootRollout) verifyNode(entry *api.RolloutNode, n *node) {
 	due := entry.HealthyAt.Add(time.Duration(rr.input.Budget.MinHealthySeconds) * time.Second)
 	switch {
 	case problem != "" && rr.isOverdue(entry):
-		rr.fail(entry, "it was not healthy within %v of returning: %s", rr.rollout.Deadline(), problem)
+		rr.fail(entry, "it was not healthy within %v of returning (a rollout's --deadline sets that limit): %s", rr.rollout.Deadline(), problem)
 	case problem != "":
 		rr.wait(entry, unhealthyAfterTurn, entry.Title, change, problem)
 	case unverified != nil:

@@ -125,6 +125,7 @@ func TestRebootFailureHalts(t *testing.T) {
 		"returned with image old":     func(u upgrade) { u.boot("n1", oldImage) },
 		"without reporting its image": func(u upgrade) { u.boot("n1", api.ImageRef{}) },
 		"it is unhealthy: it crashed": func(u upgrade) { u.boot("n1", newImage); u.breakApp("n1") },
+		"--deadline sets that limit":  func(u upgrade) { u.boot("n1", newImage); u.breakApp("n1") },
 		"could not be applied":        func(u upgrade) { u.boot("n1", newImage); u.node("n1").Boot.ApplyFailed = true },
 	} {
 		t.Run(want, func(t *testing.T) {
