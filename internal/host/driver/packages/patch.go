@@ -539,7 +539,7 @@ const (
 )
 
 func fullDiskError(operation string) error {
-	return fmt.Errorf("it cannot %s because a disk is full; free some space in /var, /usr or /boot", operation)
+	return fmt.Errorf("it cannot %s because a disk is full; free some space in /var, /usr or /boot, where old kernels stay until you remove them", operation)
 }
 
 // lackedSpace reports whether a command with the output out, or a file operation, failed for lack of space.

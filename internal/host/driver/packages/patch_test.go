@@ -354,7 +354,7 @@ func TestPatchInside(t *testing.T) {
 			t.Cleanup(func() { hosttest.Sh(t, "umount "+dir) })
 			hosttest.Sh(t, "! cat /dev/zero >"+dir+"/filler")
 			h.instruction.Rollout = string(stage)
-			h.fail(stage, "a disk is full", "free some space")
+			h.fail(stage, "a disk is full", "free some space", "old kernels")
 			hosttest.Sh(t, "rm "+dir+"/filler")
 		}
 		h.instruction.Repair = true
