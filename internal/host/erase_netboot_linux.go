@@ -3,6 +3,7 @@ package host
 import (
 	"context"
 	"net/http"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -22,15 +23,42 @@ func newNetboot(url string) erasejob.Netboot {
 	return erasejob.Netboot{HTTP: direct, URL: url, Interval: erasejob.DefaultInterval}
 }
 
-// rebootWhenAsked waits until a netbooted machine's node has left the fleet, and reboots the machine once
-// its erasure is approved or a factory reset asks for a restart. It returns at once on other machines.
-func (e *env) rebootWhenAsked(ctx context.Context) {
+// startedFile exists once an agent has started in this boot.
+const startedFile = "/run/muster-host.started"
+
+// rebootWhenNetbootIsDue reboots a machine that muster has booted or installed, once its node has left the
+// fleet and the booter would erase or enroll it. It returns at once on other machines.
+func (e *env) rebootWhenNetbootIsDue(ctx context.Context, state string) {
 	args, _ := kernelArgs()
-	if args.ModeURL() == "" {
+	installedURL, _ := os.ReadFile(filepath.Join(state, booterFile)) // only a cloud image has this file
+	if args.ModeURL() == "" && len(installedURL) == 0 {
 		return
 	}
+	if _, err := os.Stat(startedFile); err == nil {
+		e.standing.AssumeAccepted()
+	} else if err := os.WriteFile(startedFile, nil, 0o644); err != nil {
+		e.logf("cannot record that the agent has started in this boot: %v", err)
+	}
+	whyEnroll := func() string {
+		// A machine without a credential has been retired from muster. It must not reboot to enroll
+		// again, because it may now serve another purpose.
+		if _, err := os.Stat(credentialFile(state)); err != nil {
+			return ""
+		}
+		return e.standing.WhyEnroll(args.Mode)
+	}
+	if args.ModeURL() != "" {
+		e.rebootWhenAsked(ctx, args.ModeURL(), whyEnroll)
+		return
+	}
+	e.rebootInstalledWhenAsked(ctx, state, string(installedURL), whyEnroll)
+}
+
+// rebootWhenAsked waits until a netbooted machine's node has left the fleet, and reboots the machine once
+// its erasure is approved or whyEnroll gives a reason to enroll.
+func (e *env) rebootWhenAsked(ctx context.Context, modeURL string, whyEnroll func() string) {
 	for {
-		reason, err := newNetboot(args.ModeURL()).AwaitMode(ctx, &e.standing.HasLeft, e.standing.WhyEnroll)
+		reason, err := newNetboot(modeURL).AwaitMode(ctx, &e.standing.HasLeft, whyEnroll)
 		if err != nil {
 			return
 		}

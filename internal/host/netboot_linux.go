@@ -115,7 +115,9 @@ func runNetbooted(ctx context.Context, e *env) error {
 		return runErasure(ctx, e, args, facts)
 	}
 	if boot.Role == agent.RoleNode {
-		go e.rebootWhenAsked(ctx)
+		if args.ModeURL() != "" {
+			go e.rebootWhenAsked(ctx, args.ModeURL(), func() string { return e.standing.WhyEnroll(args.Mode) })
+		}
 		e.logf("pool imported")
 		password := "" // a boot from disk keeps the current root password
 		if !args.Local {

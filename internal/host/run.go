@@ -72,7 +72,6 @@ func runAgent(ctx context.Context, e *env) (err error) {
 		}
 	}
 	defer beginQuiet()()
-	go e.rebootWhenAsked(ctx)
 	go e.rebootWhenNetbootIsDue(ctx, state)
 
 	// Each iteration runs the machine as one node, until it is retired or re-enrolled.

@@ -257,24 +257,12 @@ func (e *env) firstBoot() *api.FirstBoot {
 	return result
 }
 
-// rebootWhenNetbootIsDue reboots a machine that runs a cloud image, once its node has left the fleet
-// and the booter would erase or enroll it. It returns at once on other machines.
-func (e *env) rebootWhenNetbootIsDue(ctx context.Context, state string) {
-	url, _ := os.ReadFile(filepath.Join(state, booterFile)) // other nodes have no such file
-	if len(url) == 0 {
-		return
-	}
-	whyEnroll := func() string {
-		// A machine without a credential has been retired from muster. It must not reboot to enroll
-		// again, because it may now serve another purpose.
-		if _, err := os.Stat(credentialFile(state)); err != nil {
-			return ""
-		}
-		return e.standing.WhyEnrollInstalled()
-	}
+// rebootInstalledWhenAsked is rebootWhenAsked for a machine that runs a cloud image. Its firmware may boot
+// the disk again, so it repairs the boot order and limits the number of reboots.
+func (e *env) rebootInstalledWhenAsked(ctx context.Context, state, modeURL string, whyEnroll func() string) {
 	for {
 		// Wait until the control plane rejects the node, and the booter would erase or enroll the machine.
-		reason, err := newNetboot(string(url)).AwaitMode(ctx, &e.standing.HasLeft, whyEnroll)
+		reason, err := newNetboot(modeURL).AwaitMode(ctx, &e.standing.HasLeft, whyEnroll)
 		if err != nil {
 			return
 		}

@@ -59,10 +59,7 @@ func runInit() error { return illumos.ErrBoot }
 // readRollback reports that no update was rolled back, because only the systemd unit on Linux does that.
 func readRollback(string) (*resource.AgentRollback, bool) { return nil, false }
 
-// rebootWhenAsked does nothing, because only a BMC or a person restarts an illumos machine.
-func (e *env) rebootWhenAsked(context.Context) {}
-
-// rebootWhenNetbootIsDue does nothing, because cloud images run Linux.
+// rebootWhenNetbootIsDue does nothing, because only a BMC or a person restarts an illumos machine.
 func (e *env) rebootWhenNetbootIsDue(context.Context, string) {}
 
 // firstBoot returns nil, because only cloud images have a first boot to report, and those run Linux.

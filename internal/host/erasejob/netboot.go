@@ -65,14 +65,14 @@ func (n Netboot) askBooter(ctx context.Context, query string) ([]byte, error) {
 // Reasons for a machine to reboot into enrollment.
 const (
 	EnrollRequested = "an operator has reset this machine, and asked for a restart"
-	// EnrollMissed is for a machine that has booted its installed cloud image after a factory reset.
+	// EnrollMissed is for a machine that has booted as a node after a factory reset.
 	// That happens if the booter is down, or has not yet learned of the reset.
 	EnrollMissed = "this machine was reset, but started its old system"
 )
 
 // AwaitMode polls the booter for this machine's boot mode until there is a reason to reboot, and returns
 // that reason. The mode "erase" is always a reason. The mode "enroll" is a reason only if the
-// function whyEnroll returns one, so a factory reset alone never restarts a machine.
+// function whyEnroll returns one, so a factory reset alone never restarts a running machine.
 //
 // The booter's answer is not authenticated. AwaitMode therefore asks only while hasLeft says that the
 // control plane rejects the node.
@@ -169,23 +169,23 @@ func (s *Standing) Note(err error) {
 	s.HasLeft.Store(err != nil)
 }
 
-// WhyEnroll returns EnrollRequested if an operator reset the node and asked for a restart while this agent
-// was running, and otherwise "". The credential must have been accepted earlier: the enrollment image
-// may present the old key too, and must not restart when that key is rejected.
-func (s *Standing) WhyEnroll() string {
-	if s.wasAccepted.Load() && s.toldToRestart.Load() {
-		return EnrollRequested
-	}
-	return ""
-}
+// AssumeAccepted is for an agent that is not the first one of this boot. Its system may have been running
+// before a factory reset, and so must restart only if the operator has asked for that.
+func (s *Standing) AssumeAccepted() { s.wasAccepted.Store(true) }
 
-// WhyEnrollInstalled is WhyEnroll for a system that was installed from a cloud image. If the credential
-// was never accepted, that system has booted after the machine's reset, and the result is EnrollMissed.
-func (s *Standing) WhyEnrollInstalled() string {
-	if !s.wasAccepted.Load() {
-		return EnrollMissed
+// WhyEnroll returns the reason for which a rejected machine should restart into enrollment, or "" if it
+// should not. The argument mode is the role that the machine was booted for; it is empty for a cloud image.
+func (s *Standing) WhyEnroll(mode string) string {
+	wasAccepted := s.wasAccepted.Load()
+	switch {
+	case wasAccepted && s.toldToRestart.Load():
+		return EnrollRequested
+	case wasAccepted:
+		return ""
+	case mode == "enroll": // the enrollment image presents the old key too, and enrolls once it is rejected
+		return ""
 	}
-	return s.WhyEnroll()
+	return EnrollMissed
 }
 
 // Clear resets s to the state that it has when an agent starts.

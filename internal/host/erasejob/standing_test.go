@@ -30,7 +30,7 @@ func TestBooterIsAskedOnlyAfterRejection(t *testing.T) {
 		rejected := api.Problemf(api.CodeUnauthenticated, "revoked")
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		go n.AwaitMode(ctx, &s.HasLeft, s.WhyEnroll)
+		go n.AwaitMode(ctx, &s.HasLeft, func() string { return s.WhyEnroll("enroll") })
 		for _, step := range []struct {
 			name     string
 			answers  []error
@@ -56,9 +56,9 @@ func TestWhyEnroll(t *testing.T) {
 		return []error{&p}
 	}
 	for _, c := range []struct {
-		name                 string
-		answers              []error
-		netbooted, installed string
+		name              string
+		answers           []error
+		enrolling, asNode string
 	}{
 		{"reset alone", []error{nil, rejected}, "", ""},
 		{"reset with a restart", []error{nil, restart, errors.New("no route")}, EnrollRequested, EnrollRequested},
@@ -71,8 +71,26 @@ func TestWhyEnroll(t *testing.T) {
 		for _, err := range c.answers {
 			s.Note(err)
 		}
-		if s.WhyEnroll() != c.netbooted || s.WhyEnrollInstalled() != c.installed {
-			t.Errorf("%s: got %q and %q, want %q and %q", c.name, s.WhyEnroll(), s.WhyEnrollInstalled(), c.netbooted, c.installed)
+		for mode, want := range map[string]string{"enroll": c.enrolling, "node": c.asNode, "": c.asNode} {
+			if got := s.WhyEnroll(mode); got != want {
+				t.Errorf("%s, booted in mode %q: got %q, want %q", c.name, mode, got, want)
+			}
 		}
+	}
+}
+
+// An agent that is started again after a reset must not take the machine for one that has just booted.
+func TestRestartedAgentRebootsOnlyOnRequest(t *testing.T) {
+	var s Standing
+	s.AssumeAccepted()
+	rejected := api.Problemf(api.CodeUnauthenticated, "revoked")
+	s.Note(rejected)
+	if got := s.WhyEnroll("node"); got != "" {
+		t.Errorf("after a reset alone: %q", got)
+	}
+	rejected.Type = api.TypeRestart
+	s.Note(rejected)
+	if got := s.WhyEnroll("node"); got != EnrollRequested {
+		t.Errorf("after a reset with a restart: %q", got)
 	}
 }

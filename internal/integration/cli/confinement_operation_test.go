@@ -77,7 +77,6 @@ func newOperationWalk(t *testing.T) (*operationWalk, *clitest.Fleet) {
 	must(admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{earlier.MachineID}, Note: new("their-team")}))
 	must(admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{earlier.MachineID}, Note: new("")}))
 	f.Succeed("machine factory-reset earlier-life --yes --serial SIM00001")
-	// This also takes the booter past the reset. With the old boot record, the machine would start as a node and never enroll.
 	removed := addNode("SIM00004", "removed-one", "a")
 	f.Succeed("machine remove removed-one --yes" + clitest.Wait)
 	_, bmc := f.Dev.BMC(1)

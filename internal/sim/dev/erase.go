@@ -93,8 +93,8 @@ func (e erasingNode) SendInventory(ctx context.Context) {
 
 // runUntilRebootIsDue calls the function run. While that function runs, it polls the booter at modeURL
 // for the machine's next boot mode. If that mode calls for a reboot, it cancels the function's context
-// and returns busclient.ErrReboot. See erasejob.Netboot.AwaitMode for the polling and for whyEnroll.
-func (m *machine) runUntilRebootIsDue(ctx context.Context, modeURL string, whyEnroll func() string, run func(context.Context) error) error {
+// and returns busclient.ErrReboot. The argument mode is that of this boot; see erasejob.Standing.WhyEnroll.
+func (m *machine) runUntilRebootIsDue(ctx context.Context, modeURL, mode string, run func(context.Context) error) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	defer watching.Wait()
@@ -102,6 +102,7 @@ func (m *machine) runUntilRebootIsDue(ctx context.Context, modeURL string, whyEn
 	m.standing.Clear() // forget whether the control plane accepted the credential in the previous boot
 	watching.Go(func() {
 		booter := erasejob.Netboot{HTTP: m.wire.http, URL: modeURL, Interval: eraseStep}
+		whyEnroll := func() string { return m.standing.WhyEnroll(mode) }
 		if reason, err := booter.AwaitMode(ctx, &m.standing.HasLeft, whyEnroll); err == nil {
 			m.emitf(StageNode, "rebooting, because %s", reason)
 			stop(busclient.ErrReboot)

@@ -65,5 +65,5 @@ func (m *machine) runInstalledSystem(ctx context.Context, address netip.Addr) er
 	}
 	m.emitf(StageNode, "booted from its disk, authenticating")
 	run := func(ctx context.Context) error { return m.runAgent(ctx, system.Credential, false) }
-	return m.runUntilRebootIsDue(ctx, system.ModeURL, m.standing.WhyEnrollInstalled, run)
+	return m.runUntilRebootIsDue(ctx, system.ModeURL, "", run)
 }

@@ -10,6 +10,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/testbed"
 )
@@ -120,4 +122,47 @@ func TestCloudImageIsInstalled(t *testing.T) {
 		n, _ := f.Node(t.Context(), leaving.NodeID)
 		return n.Erasure != nil && n.Erasure.BootedAt != nil
 	})
+}
+
+// A machine that restarts before the booter has learned of its reset boots as a node. It must still reach
+// enrollment.
+func TestResetNodeEnrollsDespiteLaggingBooter(t *testing.T) {
+	t.Parallel()
+	var gate sync.RWMutex
+	lag := func(f api.BooterService) api.BooterService { return laggingFeed{f, &gate} }
+	in := start(t, t.TempDir(), 214, Config{Machines: 1, Linked: true, Intercept: lag})
+	m, f := in.d.machines[0], in.d.Fleet()
+	uuid := m.hw.UUID
+	in.approve(uuid, api.SetupRequest{})
+	testbed.WaitFor(t, "the node's agent to poll", func() bool {
+		n, _ := f.Node(t.Context(), in.registration(uuid).NodeID)
+		return n.Link != nil
+	})
+	if err := m.power.PowerOff(); err != nil {
+		t.Fatal(err)
+	}
+	args, err := agent.ParseArgs(m.cmdline)
+	if err != nil {
+		t.Fatal(err)
+	}
+	testbed.WaitFor(t, "the booter to know the node", func() bool {
+		mode, _ := m.wire.HTTP(t.Context(), args.ModeURL())
+		return strings.TrimSpace(string(mode)) == "node"
+	})
+
+	gate.Lock()
+	catchUp := sync.OnceFunc(gate.Unlock)
+	defer catchUp()
+	if _, err := f.TransitionRegistration(t.Context(), uuid, lifecycle.FactoryReset); err != nil {
+		t.Fatal(err)
+	}
+	if err := m.power.PowerOn(""); err != nil {
+		t.Fatal(err)
+	}
+	testbed.WaitFor(t, "the old system to be rejected", m.standing.HasLeft.Load)
+	catchUp()
+	testbed.WaitFor(t, "a new disk survey", func() bool { return in.registration(uuid).SurveyedAt != nil })
+	if !strings.Contains(in.transcript(), erasejob.EnrollMissed) {
+		t.Errorf("the machine did not boot as a node first:\n%s", in.transcript())
+	}
 }

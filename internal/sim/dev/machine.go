@@ -235,7 +235,7 @@ func (m *machine) runLinux(ctx context.Context, args agent.Args) error {
 			m.progress.reach(BootedAsNode)
 		}
 		m.emitf(StageNode, "booted from its pool, authenticating")
-		err := m.runUntilRebootIsDue(ctx, args.ModeURL(), m.standing.WhyEnroll, func(ctx context.Context) error {
+		err := m.runUntilRebootIsDue(ctx, args.ModeURL(), args.Mode, func(ctx context.Context) error {
 			return m.runAgent(ctx, cred, args.Mode == string(agent.RoleEnroll))
 		})
 		if !errors.Is(err, agent.ErrRefused) {
