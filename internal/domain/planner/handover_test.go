@@ -518,3 +518,24 @@ func TestBrokenMemberLeavesBeforeItsReplacementIsUp(t *testing.T) {
 		})
 	}
 }
+
+// The replacement of a singleton cannot start before the original has left, so a canceled removal
+// discards the replacement and leaves the data where it is.
+func TestCanceledRemovalKeepsAnEvacuatingSingleton(t *testing.T) {
+	f := newStoreFleet(t, `{"replicas":1}`)
+	home := f.where("store")[0]
+	id := f.on("store", home).ID
+	f.refuseAll(resource.TaskEvacuate, "7 objects left")
+	f.node(home).Policy = api.PolicyGracefulRemove
+	f.converge()
+	f.wantReport("it is evacuating: 7 objects left")
+
+	f.node(home).Policy = api.PolicyInService
+	f.converge()
+	if got := f.where("store"); !slices.Equal(got, []string{home}) {
+		t.Fatalf("the module is on %v, want only %s:\n%s", got, home, f.lastReport())
+	}
+	if p := f.on("store", home); p.ID != id || p.Evacuation != nil || f.app.out[p.Name] {
+		t.Errorf("after the cancel: %+v, application: %+v", p, f.app)
+	}
+}

@@ -108,6 +108,7 @@ func (s *replicaSet) replacesUpdated(pl *api.BlueprintPlacement) bool {
 // A replica's worth ranks it for a scale-down: replicas of the lowest worth are removed first.
 const (
 	worthAbandoned     = iota // an operator has allowed it to end without a copy of its data
+	worthUnstarted            // it is a replacement that has never run, so no data has been moved to it
 	worthEvacuating           // its data is being moved off; removing another replica would move data twice
 	worthWithdrawnDown        // an earlier plan took it out of DNS for removal, and it is not serving
 	worthNeverUp
@@ -125,6 +126,8 @@ func (s *replicaSet) worthOf(r placementRef) int {
 	switch {
 	case pl.Abandoned:
 		return worthAbandoned
+	case pl.RunState == api.RunUnstarted && s.isArriving(r):
+		return worthUnstarted
 	case isEvacuating(pl):
 		return worthEvacuating
 	case isWithdrawn && !isServing:
