@@ -178,20 +178,23 @@ func checkBaseGeneration(t *store.Tx, n api.Node, storedDecl store.OwnDeclaratio
 		"review the newer one (muster machine config show %s), then declare again", n.Title(), newest, base, n.ID)
 }
 
-// checkNoConflict returns a conflict if a resource of d, which an operator declares directly on node n,
-// clashes with one of the node's placements in the target blueprint.
+// checkNoConflict returns a conflict if a resource or value of d, which an operator declares directly on
+// node n, clashes with one of the node's placements in the target blueprint.
 func checkNoConflict(t *store.Tx, n api.Node, d resource.Declaration) error {
 	_, b, err := t.Store.FindTargetBlueprint(t)
 	if err != nil {
 		return err
 	}
-	if b == nil || len(d.Resources) == 0 {
+	if b == nil || len(d.Resources)+len(d.Values) == 0 {
 		return nil
 	}
 	renderer := blueprint.NewRenderer(b)
 	planned := renderer.Node(n.ID)
 	if planned == nil {
 		return nil
+	}
+	if err := renderer.CheckOwnValues(planned, d.Values); err != nil {
+		return api.Problemf(api.CodeConflict, "cannot declare node %s: %v", n.Title(), err)
 	}
 	if c := renderer.OwnConflict(n.ID, d.Resources, planned.Placements); c != nil {
 		return api.Problemf(api.CodeConflict, "cannot declare node %s: %v; remove the resource from the declaration, "+

@@ -3,6 +3,7 @@ package blueprint
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"path"
 	"slices"
 
@@ -59,6 +60,29 @@ func (r *Renderer) OwnConflict(nodeID string, own []resource.Resource, placement
 		}
 		if c := FindConflict(own, p.Module, d.Resources); c != nil {
 			return c
+		}
+	}
+	return nil
+}
+
+// CheckOwnValues returns an error if a placement on the node would get its module's default in place of
+// one of the node's own values. That happens to an empty value, because a blueprint records "not
+// overridden" as the empty string.
+func (r *Renderer) CheckOwnValues(n *api.BlueprintNode, values map[string]string) error {
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		if values[name] != "" {
+			continue
+		}
+		for i := range n.Placements {
+			p := &n.Placements[i]
+			m := r.modules[key{p.Module, p.Version}]
+			if m == nil || p.HasEnded() {
+				continue
+			}
+			if m.Values[name] != "" {
+				return fmt.Errorf("values.%s is empty, and an empty value cannot override the default of module %s; "+
+					"remove the value, or make the module's default empty and set the value on the nodes that need it", name, p.Module)
+			}
 		}
 	}
 	return nil

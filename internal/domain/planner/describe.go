@@ -174,7 +174,8 @@ func DescribeBudget(in Input) api.BudgetStatus {
 // DescribeOwnConflicts returns a report line for each node that does not get a resource declared directly
 // on it, because a placement conflicts with that resource. Conflicts are normally prevented, but can arise
 // if an operator declares resources while a plan is running, or restores a blueprint. Finding them
-// means rendering each node's placements, which is too slow to do in every plan.
+// means rendering each node's placements, which is too slow to do in every plan. There is also a line
+// for each node with an empty value that a module, placed or changed since, ignores.
 func DescribeOwnConflicts(in Input) (all []api.PlanLine) {
 	if in.Parent == nil {
 		return nil
@@ -185,6 +186,10 @@ func DescribeOwnConflicts(in Input) (all []api.PlanLine) {
 		planned := r.Node(n.ID)
 		if planned == nil || n.State == api.NodeDecommissioned {
 			continue
+		}
+		if err := r.CheckOwnValues(planned, n.Values); err != nil {
+			text := fmt.Sprintf("node %s does not get one of its own values: %v", api.NodeTitle(n.ID, n.Hostname, n.Serial), err)
+			all = append(all, api.PlanLine{Node: n.ID, Text: text})
 		}
 		if c := r.OwnConflict(n.ID, n.Own, planned.Placements); c != nil {
 			text := fmt.Sprintf("node %s does not get its own %s or what depends on it: %v; "+

@@ -98,3 +98,16 @@ func TestDescribeOwnConflicts(t *testing.T) {
 		t.Errorf("got %+v", got)
 	}
 }
+
+func TestIgnoredEmptyValueIsReported(t *testing.T) {
+	f := appFleet(t, 2, "{{ values.tls }} {{ values.flags }}", eachNode+`,"values":{"tls":"on","flags":""}`)
+	f.node("n1").Values = map[string]string{"tls": "off", "flags": "", "other": ""}
+	f.node("n2").Values = map[string]string{"tls": ""}
+	got := planner.DescribeOwnConflicts(f.input())
+	if len(got) != 1 {
+		t.Fatalf("got %+v, want one line", got)
+	}
+	if got[0].Node != "n2" || !strings.Contains(got[0].Text, "values.tls is empty") {
+		t.Errorf("got %+v", got[0])
+	}
+}

@@ -30,6 +30,10 @@ resources:
 	f.Succeed(declare("web2", "values: {greeting: staging}") + wait)
 	f.Succeed("machine config show web2 --all", `file.\w+: staging`)
 	f.Succeed("machine config show web1 --all", `file.\w+: welcome`)
+	for _, empty := range []string{`""`, "null"} {
+		f.Expect(cmdutil.ExitConflict, "", declare("web2", "values: {greeting: "+empty+"}"), "values.greeting is empty", "module motd")
+	}
+	f.Succeed(declare("web2", `values: {greeting: staging, unused: ""}`) + wait)
 
 	const alice = `resources: [{user: {name: alice, shell: /bin/bash, groups: [adm], ssh_keys: [%s]}}]`
 	const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f alice@laptop"
