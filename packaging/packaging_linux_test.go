@@ -90,6 +90,36 @@ func TestInstallWarnsOfLoginAccount(t *testing.T) {
 	}
 }
 
+func TestInstallNamesUnitThatHidesThePackage(t *testing.T) {
+	for program, name := range map[string]string{
+		"muster-host": "muster-host.postinstall", "musterd": "muster.postinstall", "muster-booter": "muster.postinstall",
+	} {
+		script, err := os.ReadFile(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		dir := t.TempDir()
+		unit := filepath.Join(dir, program+".service")
+		local := strings.NewReplacer("/etc/systemd/system", dir, "/run", dir, "systemd-sysusers", "true").Replace(string(script))
+		for content, want := range map[string]bool{
+			"[Service]\nExecStart=/usr/local/bin/" + program + " --flag\n": true,
+			"[Service]\nExecStart=/usr/bin/" + program + " --flag\n":       false,
+			"": false, // masked
+		} {
+			if err := os.WriteFile(unit, []byte(content), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			out, err := exec.Command("sh", "-c", "id() { :; }; systemctl() { :; }\n"+local, name, "configure").CombinedOutput()
+			if err != nil {
+				t.Fatalf("%s: %v: %s", name, err, out)
+			}
+			if strings.Contains(string(out), unit+" hides") != want {
+				t.Errorf("with the unit %q: got %q", content, out)
+			}
+		}
+	}
+}
+
 func TestUpgradeLeavesStoppedAgentStopped(t *testing.T) {
 	dir := t.TempDir()
 	run := func(name, state string, args ...string) string {
