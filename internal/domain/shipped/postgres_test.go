@@ -94,3 +94,24 @@ func TestPostgresIsUnhealthyWithoutItsDisk(t *testing.T) {
 		}
 	}
 }
+
+func TestPostgresIsUnhealthyUnlessItAcceptsConnections(t *testing.T) {
+	for _, c := range []struct {
+		answer, status string
+		wantProblem    bool
+	}{
+		{"accepting connections", "0", false},
+		{"rejecting connections", "1", true},
+		{"no response", "2", true},
+	} {
+		n := newStubbedNode(t)
+		for _, name := range []string{"bash", "timeout", "sed"} {
+			n.stub(name, "")
+		}
+		n.stub("setpriv", "echo "+c.answer+"; exit "+c.status)
+		out := n.run("postgres/health.sh", ".")
+		if strings.Contains(out, "does not accept connections ("+c.answer+")") != c.wantProblem {
+			t.Errorf("after %q, want a problem: %v; got:\n%s", c.answer, c.wantProblem, out)
+		}
+	}
+}

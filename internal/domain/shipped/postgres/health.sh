@@ -1,5 +1,5 @@
 #!/bin/sh
-# Checks what Patroni does not: the firewall, and that the data directory accepts writes.
+# Checks what Patroni does not: the firewall, that the data directory accepts writes, and that clients can connect.
 # Usage: health.sh DATA_DIRECTORY
 # shellcheck disable=SC2016 # The inner shell expands $0.
 set -eu
@@ -11,5 +11,12 @@ bash /etc/patroni/firewall client /etc/patroni/etcd
 write='[ ! -d "$0/pg_wal" ] || { touch -c "$0" "$0/pg_wal" && sync "$0" "$0/pg_wal"; }'
 if ! timeout 7 flock /run/muster-postgres-health.lock sh -c "$write" "$1" >/dev/null 2>&1; then
 	echo "a write to $1 failed or took over 7 seconds; repair or thaw its file system, or switch the node off so that the others go on without it"
+	exit 1
+fi
+
+# Patroni keeps one session open, and calls the holder of the leader's lock ready even if its server does not run.
+bin=$(sed -n 's/^  bin_dir: //p' /etc/patroni/config.yml)
+if ! answer=$(setpriv --reuid=postgres --regid=postgres --clear-groups "$bin/pg_isready" --timeout=7 2>&1); then
+	echo "PostgreSQL does not accept connections ($answer); read journalctl -u patroni, or switch the node off so that the others go on without it"
 	exit 1
 fi
