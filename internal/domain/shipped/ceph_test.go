@@ -149,3 +149,17 @@ func TestEmptyCephMonitorSaysThatItHasNoData(t *testing.T) {
 		}
 	}
 }
+
+func TestEmptyCephMonitorWaitsOnlyForAnotherAtItsAddress(t *testing.T) {
+	for inMap, wantStore := range map[string]bool{"m-1": true, "m-11": false} {
+		n := newMonitorNode(t, "10.0.0.1", "create_store")
+		n.write("grep", "#!/bin/sh\nexec "+testbed.Program(t, "grep")+` "$@"`)
+		n.stub("ceph", "")
+		n.stub("monmaptool", "echo '0: [v2:10.0.0.1:3300/0,v1:10.0.0.1:6789/0] mon."+inMap+"'")
+		n.write("common.sh", n.read("common.sh")+"\nwrite_keyring() { echo creating the store; exit; }")
+		calls := n.run("ceph-mon/mon.sh", "run")
+		if strings.Contains(calls, "creating the store") != wantStore {
+			t.Errorf("with %s in the map, want a store: %t; got:\n%s", inMap, wantStore, calls)
+		}
+	}
+}

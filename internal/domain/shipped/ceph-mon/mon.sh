@@ -47,8 +47,10 @@ create_store() {
 	else
 		cluster mon getmap -o "$new/map" ||
 			no "it has no data, and is waiting for a quorum to join; no new cluster is created, so if all monitors have lost their data, $guide"
+		# After a reinstallation the map still lists this monitor, which then copies its store from the others.
 		members=$(monmaptool --print "$new/map")
-		! echo "$members" | grep -qF "v2:$address:3300/" || no "waiting until the previous monitor at $address is forgotten"
+		others=$(echo "$members" | sed "/ mon\.$name\$/d")
+		! echo "$others" | grep -qF "v2:$address:3300/" || no "waiting until the previous monitor at $address is forgotten"
 	fi
 	write_monitor_keyring "$new/keyring"
 	# The monitor could not write to a log that root has created.
