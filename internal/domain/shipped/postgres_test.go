@@ -115,3 +115,20 @@ func TestPostgresIsUnhealthyUnlessItAcceptsConnections(t *testing.T) {
 		}
 	}
 }
+
+func TestPostgresStartsWithoutAnEmptyLockFile(t *testing.T) {
+	for content, wantRemoved := range map[string]bool{"": true, "1234\n": false} {
+		n := newStubbedNode(t)
+		for _, name := range []string{"python3", "openssl", "tr", "mv", "rm"} {
+			n.stub(name, "")
+		}
+		n.stub("sed", "echo .")
+		n.write("members", "")
+		n.write("passwords", "")
+		n.write("postmaster.pid", content)
+		calls := n.run("postgres/access.sh", "", "/etc/patroni/", "", "home=/var/lib/postgresql", "home=.")
+		if strings.Contains(calls, "rm -f ./postmaster.pid") != wantRemoved {
+			t.Errorf("with %q in the lock file, want it removed: %v; got:\n%s", content, wantRemoved, calls)
+		}
+	}
+}

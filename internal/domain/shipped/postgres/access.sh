@@ -109,6 +109,8 @@ if [ "${1:-}" != watch ]; then
       -keyout "$home/muster-server.key" -out "$home/muster-server.crt"
   fi
   write_rules
+  # A power cut can leave the lock file empty, and PostgreSQL then refuses to start for good.
+  [ -s "$data/postmaster.pid" ] || rm -f "$data/postmaster.pid"
   exit
 fi
 
