@@ -18,7 +18,7 @@ func TestPostgresWarnsOfPendingRestart(t *testing.T) {
 sys.modules["yaml"] = sys
 exec(open("postgres/replica.py").read().split("if os.getuid() == 0:")[0])
 wrong_version, reaches_etcd = lambda: None, lambda: True
-read_config = lambda: {"scope": "db", "name": "b", "etcd3": {"cert": "/proc/self/stat"}}
+read_config = lambda: {"scope": "db", "name": "b", "postgresql": {"data_dir": ""}, "etcd3": {"cert": "/proc/self/stat"}}
 get = {"/config": {"synchronous_mode_strict": True}, "/cluster": {"members": [
     {"name": "a", "role": "leader", "pending_restart_reason": {"max_connections": {}}},
     {"name": "b", "role": "sync_standby", "state": "streaming", "pending_restart_reason": {"hba_file": {}}}]}}.get
@@ -130,5 +130,23 @@ func TestPostgresStartsWithoutAnEmptyLockFile(t *testing.T) {
 		if strings.Contains(calls, "rm -f ./postmaster.pid") != wantRemoved {
 			t.Errorf("with %q in the lock file, want it removed: %v; got:\n%s", content, wantRemoved, calls)
 		}
+	}
+}
+
+func TestPostgresNamesTheFullDiskOfACrashedPrimary(t *testing.T) {
+	const program = `import sys, types
+sys.modules["yaml"] = sys
+exec(open("postgres/replica.py").read().split("if os.getuid() == 0:")[0])
+wrong_version, reaches_etcd = lambda: None, lambda: True
+shutil.disk_usage = lambda path: types.SimpleNamespace(free=0)
+read_config = lambda: {"name": "a", "postgresql": {"data_dir": "."}, "etcd3": {"cert": "/proc/self/stat"}}
+get = {"/config": {}, "/cluster": {"members": [{"name": "a", "role": "leader", "state": "starting"}]}}.get
+warnings()`
+	out, err := exec.Command(testbed.Program(t, "python3"), "-c", program).CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	if !strings.HasPrefix(string(out), "warning DISK_LOW ") {
+		t.Errorf("got %q, want the warning DISK_LOW", out)
 	}
 }

@@ -4,6 +4,7 @@ import json
 import os
 import pwd
 import re
+import shutil
 import ssl
 import subprocess
 import sys
@@ -87,10 +88,17 @@ def ok_to_stop():
         sys.exit("no synchronous standby can take over from this primary")
 
 
+def is_nearly_full():
+    data = read_config()["postgresql"]["data_dir"]
+    return os.path.isdir(data) and shutil.disk_usage(data).free < 1 << 30
+
+
 def warnings():
     if problem := wrong_version():
         print("error DATA_VERSION", problem)
         return
+    if is_nearly_full():
+        print("warning DISK_LOW under 1 GiB is free for the data, and PostgreSQL stops at none; make room, or drop unused replication slots")
     certificate = read_config()["etcd3"]["cert"]
     if not os.path.exists(certificate) or time.time() - os.path.getmtime(certificate) > 60 * 86400:
         print("warning CERTIFICATE_STALE the certificate for etcd is missing or was not renewed; read the log of postgres-certificate")
@@ -113,7 +121,8 @@ def warnings():
     # Patroni lists hba_file after some starts, although this module never changes it.
     if pending := {name for m in cluster["members"] for name in m.get("pending_restart_reason", {})} - {"hba_file"}:
         print("warning PENDING_RESTART the change of", ", ".join(sorted(pending)), "is not in effect; run: muster module restart", read_config()["scope"])
-    if primary["name"] != read_config()["name"]:
+    # A query that fails would hide the warnings above. The health check reports a server that does not run.
+    if primary["name"] != read_config()["name"] or primary["state"] != "running":
         return
     if sql("SELECT 1 FROM pg_replication_slots WHERE wal_status = 'lost'"
            " OR safe_wal_size < pg_size_bytes(current_setting('max_slot_wal_keep_size')) / 2"):
