@@ -319,6 +319,31 @@ func TestDamagedFileWithoutManifestIsFetchedAgain(t *testing.T) {
 	}
 }
 
+func TestFileLostWhileServingIsFetchedAgain(t *testing.T) {
+	b, _ := startServing(t)
+	path, _ := b.stage.blobs.Path(image.DigestOf([]byte(kernel)))
+	for name, damage := range map[string]func(string) error{
+		"deleted":   os.Remove,
+		"truncated": func(path string) error { return os.Truncate(path, 5) },
+	} {
+		if err := damage(path); err != nil {
+			t.Fatal(err)
+		}
+		testbed.WaitFor(t, "the "+name+" kernel is served again", func() bool {
+			r, err := http.Get(fileURL(b, "52-54-00-77-00-01"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer r.Body.Close()
+			body, _ := io.ReadAll(r.Body)
+			if r.StatusCode == http.StatusOK && string(body) != kernel {
+				t.Fatalf("%s: %d bytes were served as the kernel, which has %d", name, len(body), len(kernel))
+			}
+			return r.StatusCode == http.StatusOK
+		})
+	}
+}
+
 func TestUnusedImagesAreDeleted(t *testing.T) {
 	p := newFakePlane()
 	oldest := p.addImage("oldest", "the oldest kernel", "a shared initrd")

@@ -367,11 +367,12 @@ func (b *Booter) serveImageFile(w http.ResponseWriter, r *http.Request, q *fileR
 	if !authorize(w, q, asked, &d, f.Size) {
 		return
 	}
-	blob, err := b.stage.blobs.Open(f.Digest)
+	blob, err := b.stage.open(f)
 	if err != nil {
-		q.finish(outcomeFailed, "", 0)
+		const fault = "the booter's copy is missing, damaged or unreadable"
+		q.finish(outcomeFailed, fault, 0)
 		b.log.Error("cannot open staged file", "mac", q.mac.String(), "digest", f.Digest, "error", err)
-		writeError(w, http.StatusInternalServerError, "cannot open the file")
+		writeError(w, http.StatusInternalServerError, "cannot serve the "+asked+": "+fault)
 		return
 	}
 	defer blob.Close()

@@ -33,16 +33,21 @@ type imageStager struct {
 	log      *slog.Logger
 	changed  func()               // called when the result of status may have changed
 	used     map[string]time.Time // when each staged image was last referenced; only run uses it
+	repair   chan struct{}        // signals run that an image was found to be damaged
 
 	mu     sync.RWMutex
 	images map[string]*api.Image // by manifest digest
 	disks  map[string]bool       // cloud images whose file is verified, by manifest digest
 	errs   map[string]string     // staging errors, by manifest digest
+	// damaged holds the staged images that have lost a file, by manifest digest. They stay staged
+	// during the repair, because many machines can boot without that file.
+	damaged map[string]bool
 }
 
 func newImageStager(dir string, control api.BooterService, d *Directory, log *slog.Logger, changed func()) *imageStager {
 	return &imageStager{dir: dir, control: control, machines: d, log: log, changed: changed, used: map[string]time.Time{},
-		images: map[string]*api.Image{}, disks: map[string]bool{}, errs: map[string]string{}}
+		images: map[string]*api.Image{}, disks: map[string]bool{}, errs: map[string]string{},
+		damaged: map[string]bool{}, repair: make(chan struct{}, 1)}
 }
 
 // lookup returns the downloaded and verified image with the given manifest digest, or nil. It must
@@ -59,6 +64,37 @@ func (s *imageStager) isInstallable(digest string) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.disks[digest]
+}
+
+// open opens a file of a staged image. If the file is gone or has the wrong size, open fails
+// and has it fetched again.
+func (s *imageStager) open(f api.ImageFile) (*os.File, error) {
+	blob, err := s.blobs.Open(f.Digest)
+	if errors.Is(err, fs.ErrNotExist) {
+		s.markDamaged(f)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if info, err := blob.Stat(); err == nil && info.Size() != f.Size {
+		blob.Close()
+		s.markDamaged(f)
+		return nil, fmt.Errorf("%s has %d bytes instead of %d", blob.Name(), info.Size(), f.Size)
+	}
+	return blob, nil
+}
+
+// markDamaged makes run repair the staged images that contain f.
+func (s *imageStager) markDamaged(f api.ImageFile) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for digest, i := range s.images {
+		hasFile := slices.ContainsFunc(image.Files(*i), func(other api.ImageFile) bool { return other.Digest == f.Digest })
+		if hasFile && !s.damaged[digest] {
+			s.damaged[digest] = true
+			trySignal(s.repair)
+		}
+	}
 }
 
 // status returns the digests of the staged images and the current staging errors.
@@ -106,8 +142,8 @@ func (s *imageStager) run(ctx context.Context) error {
 	}
 }
 
-// awaitChangeOrRetry waits for a change to the boot records or policy or, after a failure, for the
-// backoff delay. failedPasses counts the consecutive passes that have failed.
+// awaitChangeOrRetry waits for a change to the boot records or policy, for a damaged image or, after a failure,
+// for the backoff delay. failedPasses counts the consecutive passes that have failed.
 func (s *imageStager) awaitChangeOrRetry(ctx context.Context, changed <-chan struct{}, failedPasses int) {
 	var retryDue <-chan time.Time
 	if failedPasses > 0 {
@@ -117,6 +153,7 @@ func (s *imageStager) awaitChangeOrRetry(ctx context.Context, changed <-chan str
 	case <-ctx.Done():
 	case <-retryDue:
 	case <-changed:
+	case <-s.repair:
 	}
 }
 
@@ -241,11 +278,12 @@ func (s *imageStager) markStaged(digest string, i *api.Image) {
 	s.mu.Lock()
 	s.images[digest] = i
 	delete(s.errs, digest)
+	delete(s.damaged, digest)
 	s.mu.Unlock()
 	s.changed()
 }
 
-// missingImages returns the referenced images that are not staged, followed by the cloud images
+// missingImages returns the referenced images that are damaged or not staged, followed by the cloud images
 // whose file an install waits for. It also clears the errors of all other images.
 func (s *imageStager) missingImages() []api.ImageRef {
 	wanted, installs := s.machines.referencedImages(), s.machines.Installs()
@@ -253,7 +291,7 @@ func (s *imageStager) missingImages() []api.ImageRef {
 	defer s.mu.Unlock()
 	var refs, disks []api.ImageRef
 	for _, d := range slices.Sorted(maps.Keys(wanted)) {
-		if s.images[d] == nil {
+		if s.images[d] == nil || s.damaged[d] {
 			refs = append(refs, api.ImageRef{Name: wanted[d], Digest: d})
 		}
 	}
@@ -327,8 +365,8 @@ func (s *imageStager) downloadImage(ctx context.Context, digest string) (bytes i
 	return bytes, nil
 }
 
-// downloadDisk fetches and verifies the file of a cloud image whose manifest is already staged. It
-// returns the number of bytes fetched.
+// downloadDisk fetches and verifies the files of an image whose manifest is already staged: the disk
+// of a cloud image, or what a damaged image has lost. It returns the number of bytes fetched.
 func (s *imageStager) downloadDisk(ctx context.Context, i *api.Image) (bytes int64, err error) {
 	if bytes, err = s.downloadFiles(ctx, *i); err != nil {
 		return bytes, err
