@@ -22,6 +22,8 @@ import (
 const (
 	ownSystemNote = "it is a node that runs its own operating system"
 	otherNICNote  = "it belongs to an admitted machine, and boots that machine's image once its firmware sends the machine's UUID"
+	settingUpNote = "its machine is being set up through another NIC; to use this one, run muster machine cancel-setup, " +
+		"boot the machine and approve it again"
 )
 
 // FindAdmittedOwner returns the registration of the machine that has the NIC of r, if that machine is
@@ -143,6 +145,9 @@ func (a *admission) explainNotServed(owner *store.Registration, r *store.BootRec
 	cause, note := api.NoteOwnSystem, ownSystemNote
 	if owner.EnrollmentMethod == api.EnrollByNetboot {
 		cause, note = "", otherNICNote
+	}
+	if owner.State == api.SettingUp {
+		cause, note = "", settingUpNote
 	}
 	if r.State != api.Discovered || r.Note == note {
 		return nil

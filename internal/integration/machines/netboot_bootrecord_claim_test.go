@@ -1,7 +1,9 @@
 package machines_test
 
 import (
+	"bytes"
 	"reflect"
+	"strings"
 	"testing"
 
 	"muster.internal/api"
@@ -105,6 +107,25 @@ func TestAdminConfirmsNewFirmwareUUID(t *testing.T) {
 		Must[api.BootRecord](t)(s.At(StartTime, Ada).SetBootRecord(t.Context(), b.MAC, api.BootChange{AssignedUUID: &b.UUID}))
 		if r := mustSight(t, s, newBoard); r.Conflict != nil {
 			t.Errorf("the conflict has returned: %+v", r.Conflict)
+		}
+	})
+}
+
+// A setup belongs to the NIC through which it was approved, so no UUID makes another NIC boot.
+func TestOtherNICDuringSetupNamesTheWayOut(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		SetUpSite(t, s)
+		ctx, b, otherNIC := t.Context(), MachineNo(1), MachineNo(2).MAC
+		AnnounceAndSurvey(t, s, b, StartTime)
+		a := b.Announcement("s1")
+		a.Sysinfo = bytes.Replace(a.Sysinfo, []byte(`{"net0":`), []byte(`{"net1":{"MAC Address":"`+otherNIC+`"},"net0":`), 1)
+		Must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, a))
+		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(ctx, s, b, StartTime)))
+
+		seen := []api.Sighting{{MAC: otherNIC, UUID: b.UUID, Arch: 7, At: StartTime}}
+		r := Must[[]api.BootRecord](t)(s.At(StartTime, BooterCaller).ReportSightings(ctx, "b1", seen))[0]
+		if r.State != api.Discovered || !strings.Contains(r.Note, "muster machine cancel-setup") {
+			t.Errorf("the other NIC is %s, with the note %q", r.State, r.Note)
 		}
 	})
 }
