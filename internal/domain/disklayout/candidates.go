@@ -54,6 +54,8 @@ func usableDisks(
 			reason = "excluded"
 		case len(selected) > 0 && !selected[d.Path]:
 			reason = "not selected"
+		case d.Remote && !selected[d.Path]:
+			reason = "it is on a storage network, where other machines may use it; to use it, select it (--disks)"
 		}
 		if reason != "" {
 			unused = append(unused, api.UnusedDisk{Disk: d.Disk, Reason: reason})

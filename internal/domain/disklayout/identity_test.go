@@ -114,6 +114,7 @@ func TestRealizeChoosesDisks(t *testing.T) {
 	actuators := []api.Disk{withWWN("sda", "naa.6000c500d9b1a7fb0000000000000000", "Z10000"), withWWN("sdb", "naa.6000c500d9b1a7fb0001000000000000", "Z10001")}
 	unnamed := []api.Disk{changed(one[0], func(d *api.Disk) { d.Serial = "" }), changed(one[1], func(d *api.Disk) { d.Serial = "" })}
 	emmc := api.Disk{Path: "/dev/mmcblk0", Serial: "1234abcd", Size: 64e9, SSD: true, Transport: "MMC"}
+	volume := changed(plain[1], func(d *api.Disk) { d.Remote = true })
 	mirror := api.SetupRequest{Layout: "mirror"}
 	for name, c := range map[string]struct {
 		disks   []api.Disk
@@ -156,6 +157,10 @@ func TestRealizeChoosesDisks(t *testing.T) {
 		"eMMC alone":         {[]api.Disk{emmc}, api.SetupRequest{}, "mmcblk0"},
 		"eMMC is not a log":  {[]api.Disk{emmc, plain[0]}, api.SetupRequest{}, "sda; unused mmcblk0"},
 		"eMMC when selected": {[]api.Disk{emmc, plain[0]}, api.SetupRequest{Disks: []string{"1234abcd"}}, "mmcblk0; unused sda"},
+
+		"network volume beside a disk": {[]api.Disk{plain[0], volume}, api.SetupRequest{}, "sda; unused sdb"},
+		"network volume alone":         {[]api.Disk{volume}, api.SetupRequest{}, "error: is left out: it is on a storage network"},
+		"network volume when selected": {[]api.Disk{plain[0], volume}, api.SetupRequest{Disks: []string{"B"}}, "sdb; unused sda"},
 	} {
 		p, err := disklayout.Realize(me, "S1", c.disks, c.request)
 		got := summarize(p, err)
