@@ -51,7 +51,7 @@ func RealizeInstall(serverUUID, serial string, disks []api.Disk, q api.SetupRequ
 		ServerUUID: serverUUID, Serial: serial, Hostname: q.Hostname, Rebuild: q.Rebuild,
 		Layout: "single", VDevs: []api.VDev{{Disks: []api.Disk{target}}}, Unused: sortUnused(unused),
 	}
-	p.Warnings = slices.Concat(dataWarnings(p), identityWarnings(p), installWarnings(p, candidates, image))
+	p.Warnings = slices.Concat(dataWarnings(p), identityWarnings(p), healthWarnings(p), installWarnings(p, candidates, image))
 	p.DataWarnings = len(dataWarnings(p))
 	p.Requirements = diskRequirements(p)
 	return p, checkForeign(target)

@@ -136,3 +136,14 @@ func TestInstallBesideConflictingDisk(t *testing.T) {
 		}
 	}
 }
+
+func TestInstallWarnsOfSystemDisk(t *testing.T) {
+	d := api.Disk{Path: "/dev/sda", Serial: "SERIAL-A", Size: 1e12, Warning: "it is attached by USB"}
+	p, err := RealizeInstall("11111111-2222-3333-4444-555555555555", "S1", []api.Disk{d}, api.SetupRequest{}, api.DiskImage{Size: 1 << 30})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0], d.Warning) {
+		t.Errorf("got the warnings %q", p.Warnings)
+	}
+}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path"
 	"sync"
 	"time"
 	"unsafe"
@@ -141,7 +142,8 @@ func (c *DiskChecker) Verdict(d api.Disk) api.DiskVerdict {
 	return v
 }
 
-// MarkFaults checks the disks once, and sets Failing or Warning on those that have a fault.
+// MarkFaults checks the disks once, and sets Failing or Warning on those that have a fault. A disk on
+// USB gets a Warning too, because few of them say that they are removable, and a setup may choose the others.
 func (m *System) MarkFaults(disks []api.Disk) {
 	c := m.NewDiskChecker(func() {})
 	wait := c.Start(context.Background(), disks, true)
@@ -151,6 +153,8 @@ func (m *System) MarkFaults(disks []api.Disk) {
 			disks[i].Failing = v.Reason
 		} else if v.Condition == api.DiskWarning {
 			disks[i].Warning = v.Reason
+		} else if isOnUSB(m.Sys, path.Join("block", path.Base(d.Path))) {
+			disks[i].Warning = "it is attached by USB"
 		}
 	}
 }

@@ -3,6 +3,7 @@ package hardware
 import (
 	"context"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -133,5 +134,18 @@ func TestUnwrittenHardDiskIsNotReadAgain(t *testing.T) {
 	sys["block/sda/stat"].Data = []byte("1 0 8 0 2 0 16 0 0 0 0 0 0 0 0")
 	if _, err := cache.read(sys, d); err == nil {
 		t.Error("the disk was not read after a write")
+	}
+}
+
+func TestSurveyWarnsOfDiskOnUSB(t *testing.T) {
+	link := func(to string) *fstest.MapFile { return &fstest.MapFile{Mode: fs.ModeSymlink, Data: []byte(to)} }
+	m := &System{Sys: fstest.MapFS{
+		"block/sda": link("../devices/pci0000:00/0000:00:17.0/ata1/host0/target0:0:0/0:0:0:0/block/sda"),
+		"block/sdb": link("../devices/pci0000:00/0000:00:14.0/usb2/2-1/2-1:1.0/host6/target6:0:0/6:0:0:0/block/sdb"),
+	}}
+	disks := []api.Disk{{Path: "/dev/sda"}, {Path: "/dev/sdb"}}
+	m.MarkFaults(disks)
+	if disks[0].Warning != "" || disks[1].Warning != "it is attached by USB" {
+		t.Errorf("the internal disk has the warning %q, and the one on USB %q", disks[0].Warning, disks[1].Warning)
 	}
 }

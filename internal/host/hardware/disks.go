@@ -194,8 +194,13 @@ func isEmptySlot(sys fs.FS, dir string, d api.Disk) bool {
 	if d.RealWWN() != "" {
 		return false
 	}
+	return d.Removable || isOnUSB(sys, dir) || strings.Contains(strings.ToLower(d.Model), "virtual")
+}
+
+// isOnUSB reports whether the block device in dir is attached by USB.
+func isOnUSB(sys fs.FS, dir string) bool {
 	devicePath, _ := fs.ReadLink(sys, dir)
-	return d.Removable || strings.Contains(devicePath, "/usb") || strings.Contains(strings.ToLower(d.Model), "virtual")
+	return strings.Contains(devicePath, "/usb")
 }
 
 // remoteTarget matches the sysfs path of a device behind Fibre Channel or iSCSI.
