@@ -201,3 +201,19 @@ func TestEventKeysIgnoreWhatVaries(t *testing.T) {
 		}
 	}
 }
+
+func TestSensorValuesAsText(t *testing.T) {
+	for body, want := range map[string]string{
+		`{"ReadingCelsius": "104", "UpperThresholdCritical": "95"}`: "warning|104 C",
+		`{"ReadingVolts": -12, "LowerThresholdCritical": "N/A"}`:    "|-12 V",
+		`{"Reading": "N/A", "Status": {"Health": "Critical"}}`:      "critical|",
+	} {
+		var sensor resource
+		if err := decode([]byte(body), &sensor); err != nil {
+			t.Fatal(err)
+		}
+		if got := fmt.Sprintf("%s|%s", sensor.rate(kindOther, true), sensor.describeReading()); got != want {
+			t.Errorf("%s: got %q, want %q", body, got, want)
+		}
+	}
+}

@@ -279,13 +279,13 @@ func (p resource) rate(kind partKind, machineIsOn bool) api.Severity {
 
 func (p resource) describeReading() string {
 	switch {
-	case p.ReadingCelsius != nil:
+	case p.ReadingCelsius.isKnown():
 		return fmt.Sprintf("%g C", *p.ReadingCelsius)
-	case p.ReadingVolts != nil:
+	case p.ReadingVolts.isKnown():
 		return fmt.Sprintf("%g V", *p.ReadingVolts)
-	case p.Reading != nil && p.ReadingUnits == "Cel":
+	case p.Reading.isKnown() && p.ReadingUnits == "Cel":
 		return fmt.Sprintf("%g C", *p.Reading)
-	case p.Reading != nil:
+	case p.Reading.isKnown():
 		return fmt.Sprintf("%g %.8s", *p.Reading, cleanText(p.ReadingUnits))
 	}
 	return ""

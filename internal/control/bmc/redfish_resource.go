@@ -3,7 +3,9 @@ package bmc
 import (
 	"encoding/json"
 	"errors"
+	"math"
 	"path"
+	"strconv"
 	"strings"
 )
 
@@ -63,11 +65,11 @@ type resource struct {
 	IPMI                                               struct{ Port uint16 }
 
 	// The properties of a sensor.
-	Reading, ReadingCelsius, ReadingVolts *float64
+	Reading, ReadingCelsius, ReadingVolts *number
 	ReadingType, ReadingUnits             string
-	Thresholds                            struct{ UpperCritical, LowerCritical struct{ Reading *float64 } }
-	UpperThresholdCritical                *float64
-	LowerThresholdCritical                *float64
+	Thresholds                            struct{ UpperCritical, LowerCritical struct{ Reading *number } }
+	UpperThresholdCritical                *number
+	LowerThresholdCritical                *number
 	FanName                               string
 
 	// The properties of a chassis and its subsystems. Fans and PowerSupplies are lists in older resources,
@@ -93,6 +95,21 @@ type resource struct {
 func (r *resource) asSystem() system {
 	return system{baseName(r.Path), Identity{cleanText(r.UUID), cleanText(r.SerialNumber)}, r.SKU}
 }
+
+// A number is a sensor's reading or threshold. Some BMCs send it as a string. Text such as "N/A" becomes
+// NaN, which crosses no threshold.
+type number float64
+
+func (n *number) UnmarshalJSON(data []byte) error {
+	value, err := strconv.ParseFloat(strings.Trim(string(data), `"`), 64)
+	if err != nil {
+		value = math.NaN()
+	}
+	*n = number(value)
+	return nil
+}
+
+func (n *number) isKnown() bool { return n != nil && !math.IsNaN(float64(*n)) }
 
 type status struct {
 	State, Health, HealthRollup string
