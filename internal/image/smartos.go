@@ -182,7 +182,7 @@ func (in *platformImporter) readTar(file string) error {
 		if !ok || h.Typeflag == tar.TypeDir {
 			continue
 		}
-		if h.Typeflag != tar.TypeReg {
+		if h.Typeflag != tar.TypeReg && h.Typeflag != tar.TypeGNUSparse {
 			return fmt.Errorf("%s is not a regular file", h.Name)
 		}
 		if err := in.storePart(i, top, t); err != nil {

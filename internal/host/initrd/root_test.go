@@ -278,3 +278,21 @@ func TestResolvConfLinkIsResolvedInRoot(t *testing.T) {
 		}
 	}
 }
+
+func TestSparseFileIsExtracted(t *testing.T) {
+	root, err := os.OpenRoot(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer root.Close()
+	u := &unpacker{Root: root}
+	defer u.closeParent()
+	const content = "a\x00\x00\x00"
+	h := &tar.Header{Typeflag: tar.TypeGNUSparse, Name: "lastlog", Mode: 0o644, Uid: os.Getuid(), Gid: os.Getgid()}
+	if err := u.extractEntry(h, strings.NewReader(content)); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := root.ReadFile("lastlog"); string(got) != content {
+		t.Errorf("the file holds %q (%v), want %q", got, err, content)
+	}
+}

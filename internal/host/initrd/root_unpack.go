@@ -106,7 +106,7 @@ func (u *unpacker) extractEntry(h *tar.Header, body io.Reader) error {
 			return err
 		}
 		return u.Chmod(h.Name, mode)
-	case tar.TypeReg:
+	case tar.TypeReg, tar.TypeGNUSparse: // the reader fills the holes of a sparse file with zeros
 		return u.extractFile(h, mode, body)
 	case tar.TypeSymlink:
 		if err := u.Symlink(h.Linkname, h.Name); err != nil {
