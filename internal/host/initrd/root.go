@@ -108,7 +108,8 @@ func (r *Roots) installRoot(ctx context.Context, dir, previous, url, sum string,
 		return err
 	}
 	if err := unpack(part, dir); err != nil {
-		return fmt.Errorf("unpacking it on the pool: %w", err)
+		// Half a root that did not fit would leave the pool full when the node returns to its previous image.
+		return errors.Join(fmt.Errorf("unpacking it on the pool: %w", err), clearDir(dir))
 	}
 	if previous != "" {
 		if err := passwd.Renumber(dir, previous); err != nil {

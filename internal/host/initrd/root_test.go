@@ -296,3 +296,17 @@ func TestSparseFileIsExtracted(t *testing.T) {
 		t.Errorf("the file holds %q (%v), want %q", got, err, content)
 	}
 }
+
+func TestFailedUnpackingFreesItsSpace(t *testing.T) {
+	content, sum := hosttest.PackRoot(t, hosttest.FileEntry("big", "x", 0o644), hosttest.FileEntry("missing/file", "x", 0o644))
+	m := newTestRoots(t, sum)
+	if err := os.WriteFile(filepath.Join(m.VarDir, rootPart), content, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := m.OpenRoot(t.Context(), "", sum, func(string) {}); err == nil || !strings.Contains(err.Error(), "unpacking it") {
+		t.Fatalf("got %v, want a failure to unpack", err)
+	}
+	if left, err := os.ReadDir(m.rootDir(sum)); len(left) > 0 {
+		t.Errorf("the root still holds %v (%v)", left, err)
+	}
+}
