@@ -51,8 +51,15 @@ func (d *redfishDriver) requestPower(ctx context.Context, r powerRequest) error 
 		return err
 	}
 	allowed, target := d.resetTypes(ctx, system), system.Actions.Reset.Target
-	err = fmt.Errorf("reset type %s is %w by this BMC; use IPMI", redfishResets[r][0], ErrUnsupported)
-	for _, kind := range redfishResets[r] {
+	kinds := redfishResets[r]
+	err = fmt.Errorf("reset type %s is %w by this BMC; use IPMI", kinds[0], ErrUnsupported)
+	offersNone := !slices.ContainsFunc(kinds, func(kind string) bool { return allows(allowed, kind) })
+	isOff := strings.EqualFold(system.PowerState, "off")
+	if r == powerOn && offersNone && isOff {
+		// These types end with the power on too (DSP0268, ResetType), but would interrupt a running machine.
+		kinds = []string{"ForceRestart", "PowerCycle"}
+	}
+	for _, kind := range kinds {
 		if target == "" || !allows(allowed, kind) {
 			continue
 		}

@@ -171,6 +171,19 @@ func TestRedfishUnsupported(t *testing.T) {
 	wantError(t, c.SetNextBoot(t.Context(), api.BootDeviceNetwork), ErrUnsupported)
 }
 
+// A power cycle must not leave the machine off, and a request for power must not restart it.
+func TestRedfishPowersOnWithoutOn(t *testing.T) {
+	for _, kind := range []string{"ForceRestart", "PowerCycle"} {
+		server, power := newServer(redfish.Traits{ResetTypes: []string{"ForceOff", kind}})
+		c := connect(t, listen(t, server))
+		check(t, c.SetPower(t.Context(), api.PowerOn))
+		check(t, c.SetPower(t.Context(), api.PowerOn))
+		if got := strings.Join(server.State().Resets, " "); got != kind || !power.PoweredOn() {
+			t.Errorf("resets: %s, want %s; the machine is on: %v", got, kind, power.PoweredOn())
+		}
+	}
+}
+
 func TestWrongMachineAdvice(t *testing.T) {
 	for reported, want := range map[Identity]string{
 		{UUID: otherUUID}: "nothing to compare", {Serial: "S654321"}: "if its address is right",

@@ -366,7 +366,8 @@ func (s *Server) reset(kind string, allowed []string) *Answer {
 	case "PushPowerButton":
 		wantOn = !wasOn
 	}
-	if wasOn == wantOn && kind != "PowerCycle" {
+	isRestart := kind == "PowerCycle" || kind == "ForceRestart"
+	if wasOn == wantOn && !isRestart {
 		return refuse(http.StatusConflict, "NoOperation")
 	}
 	if wasOn {
