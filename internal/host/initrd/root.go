@@ -73,7 +73,13 @@ func (r *Roots) OpenRoot(ctx context.Context, url, sum string, logf func(string)
 		if previous == dir { // installRoot empties dir, so it cannot serve as the previous root
 			previous = ""
 		}
-		if err := r.installRoot(ctx, dir, previous, url, sum, logf); err != nil {
+		err := r.installRoot(ctx, dir, previous, url, sum, logf)
+		if errors.Is(err, unix.ENOSPC) {
+			os.Remove(filepath.Join(r.VarDir, rootPart)) // the previous image needs some room to start
+			return "", fmt.Errorf("%w; give the node its previous image and restart it, "+
+				"and then delete the roots of older images in %s", err, filepath.Dir(dir))
+		}
+		if err != nil {
 			return "", err
 		}
 	}

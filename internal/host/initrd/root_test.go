@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/hosttest"
 	"muster.internal/internal/host/passwd"
@@ -308,5 +310,31 @@ func TestFailedUnpackingFreesItsSpace(t *testing.T) {
 	}
 	if left, err := os.ReadDir(m.rootDir(sum)); len(left) > 0 {
 		t.Errorf("the root still holds %v (%v)", left, err)
+	}
+}
+
+func TestFullPoolNamesTheOldRoots(t *testing.T) {
+	if !hosttest.InNamespaces(t, unix.CLONE_NEWNS, func() { hosttest.MakeMountsPrivate(t) }, func() {}) {
+		return
+	}
+	content, sum := hosttest.PackRoot(t, hosttest.FileEntry("big", strings.Repeat("x", 1<<20), 0o644))
+	m := newTestRoots(t, sum)
+	if err := os.WriteFile(filepath.Join(m.VarDir, rootPart), content, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	dir, err := m.EnsureRoot(sum)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := unix.Mount("small", dir, "tmpfs", 0, "size=64k"); err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Unmount(dir, unix.MNT_DETACH)
+	_, err = m.OpenRoot(t.Context(), "", sum, func(string) {})
+	if want := "delete the roots of older images in " + m.rootDir(""); err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("got %v, want %q", err, want)
+	}
+	if _, err := os.Stat(filepath.Join(m.VarDir, rootPart)); err == nil {
+		t.Error("the archive still fills the pool")
 	}
 }
