@@ -359,11 +359,13 @@ func (f *etcdFleet) testCertificates() {
 	f.waitUntil("the old CA is retired", func() bool { _, err := f.Admin.RetireCA(f.Context(), api.RetireCARequest{}); return err == nil })
 	f.awaitWarning("etcd", "RETIRED_CA", true)
 	for _, m := range members {
-		f.waitUntil(m.name+" has dropped the old CA", func() bool { return !etcdTLS(m, "etcd").RootCAs.Equal(old.RootCAs) })
+		// Each member learns of the retirement by itself. One that restarts earlier still trusts both CAs.
+		siteHost{m, f.guide}.await("sh /etc/etcd/member warnings | grep RETIRED_CA")
 		f.waitUntil(m.name+" accepts new certificates before it restarts", func() bool { return etcdAccepts(m, etcdTLS(members[0], "etcd")) })
 		m.mustExec("systemctl", "restart", "etcd")
 		siteHost{m, f.guide}.await("sh /etc/etcd/member health")
 		f.awaitWrite()
+		old.RootCAs = etcdTLS(m, "etcd").RootCAs // otherwise the client would reject the member first
 		if etcdAccepts(m, old) {
 			f.Errorf("%s accepts a certificate of the retired CA", m.name)
 		}
