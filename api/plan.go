@@ -104,6 +104,7 @@ const (
 	PlanChangeReverted     PlanReason = "change_reverted"     // the node reverted the change to the placement
 	PlanStopsInPlace       PlanReason = "stops_in_place"      // a drain stops a replica for which no other node has room
 	PlanBeingRemoved       PlanReason = "being_removed"       // a reachable node has yet to stop and remove the placement
+	PlanNodeNotReady       PlanReason = "node_not_ready"      // no node has room, but one is initializing or is removing a replica
 	PlanAwaitsAcceptance   PlanReason = "awaits_acceptance"   // an admin must run "muster admin recovery accept" for the node
 	PlanRetainedData       PlanReason = "retained_data"       // data that a removed module left behind keeps its node or disk from being removed
 )

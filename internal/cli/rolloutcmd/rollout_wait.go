@@ -127,7 +127,7 @@ func checkModule(ctx context.Context, a *cmdutil.App, f api.Fleet, name string, 
 		return "", planningStoppedError(plan.Stopped)
 	}
 	if i := slices.IndexFunc(plan.Report.Refused, func(l api.PlanLine) bool { return l.Module == name }); i >= 0 {
-		return "", cmdutil.WithHint(errors.New(plan.Report.Refused[i].Text), "muster rollout plan")
+		return "", refusalError(plan.Report.Refused[i], "muster rollout plan")
 	}
 	return fmt.Sprintf("the rollout of %s version %d to start", name, version), nil
 }
@@ -141,7 +141,7 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 	case d.Stopped != "" && (!d.State.Ended() || len(d.Next) > 0): // planning is paused, and steps remain
 		return "", planningStoppedError(d.Stopped)
 	case len(d.Refused) > 0:
-		return "", cmdutil.WithHint(errors.New(d.Refused[0].Text), "muster rollout status "+rolloutRef(d.Rollout))
+		return "", refusalError(d.Refused[0], "muster rollout status "+rolloutRef(d.Rollout))
 	case d.State == api.RolloutPaused:
 		return fmt.Sprintf("the %s to be resumed: %s", d.Title(), d.Reason), nil
 	case !d.State.Ended():
@@ -170,6 +170,15 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 		return removal, nil
 	}
 	return checkCompletedRollout(a, d)
+}
+
+// refusalError returns the error for a step that the planner refuses.
+func refusalError(refusal api.PlanLine, hint string) error {
+	err := cmdutil.WithHint(errors.New(refusal.Text), hint)
+	if refusal.Reason == api.PlanNodeNotReady {
+		return cmdutil.MayPass("a node to become available: "+refusal.Text, err)
+	}
+	return err
 }
 
 // PendingRemoval returns what to wait for if one of the planner's waits is for a placement that a reachable

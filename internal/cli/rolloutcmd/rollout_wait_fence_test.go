@@ -24,6 +24,9 @@ func TestWaitOutlastsFailuresThatMayPass(t *testing.T) {
 	disconnected.Placements = []api.RolloutPlacement{{Progress: api.ProgressDeferred}}
 	fence, data := waiting(api.AttentionFenceWaiting), waiting(api.AttentionDataWaiting)
 	both := waiting(api.AttentionDataWaiting, api.AttentionFenceWaiting)
+	var tooFewNodes, nodeInitializes api.RolloutDetail
+	tooFewNodes.Refused = []api.PlanLine{{Text: "no node"}}
+	nodeInitializes.Refused = []api.PlanLine{{Text: "no node", Reason: api.PlanNodeNotReady}}
 	for name, c := range map[string]struct {
 		minutes []api.RolloutDetail
 		endsAt  int
@@ -33,6 +36,8 @@ func TestWaitOutlastsFailuresThatMayPass(t *testing.T) {
 		"fence is missing": {[]api.RolloutDetail{fence, waiting(), fence, fence, fence, done}, 4, true},
 		"fence and data":   {[]api.RolloutDetail{both, done}, 1, false},
 		"data":             {[]api.RolloutDetail{data, done}, 0, true},
+		"too few nodes":    {[]api.RolloutDetail{tooFewNodes, done}, 0, true},
+		"node initializes": {[]api.RolloutDetail{nodeInitializes, done}, 1, false},
 		"node reconnects":  {[]api.RolloutDetail{disconnected, done}, 1, false},
 		"node stays away":  {[]api.RolloutDetail{disconnected, disconnected, disconnected, done}, 2, true},
 	} {

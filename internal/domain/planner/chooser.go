@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"muster.internal/api"
 	"muster.internal/api/module"
 )
 
@@ -201,6 +202,23 @@ func (c *chooser) commitChoice() {
 func (c *chooser) explainShortage() string {
 	count := c.replicaCounts()
 	return c.p.summarizeRejections(func(i int) rejection { return c.rejectReason(&c.p.nodes[i], count[i]) })
+}
+
+// shortageSubject returns the subject of the line which reports that no node can take another replica. Its
+// reason tells a waiting command if a node may be able to soon.
+func (c *chooser) shortageSubject() subject {
+	about := subject{module: c.mod.name}
+	for i := range c.p.nodes {
+		if n := c.p.nodes[i].input; n != nil && n.State == api.NodeInitializing {
+			return about.because(api.PlanNodeNotReady)
+		}
+	}
+	for _, r := range c.mod.placements {
+		if _, pl := c.p.resolve(r); pl.State == api.PlacementRemoved && !pl.Gone() {
+			return about.because(api.PlanNodeNotReady)
+		}
+	}
+	return about
 }
 
 // summarizeRejections counts the nodes by rejection reason, as in "0/3 nodes available:

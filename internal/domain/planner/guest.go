@@ -316,7 +316,7 @@ func (p *plan) addGuests(mod *moduleState) {
 		}
 		i, ok := nodeChooser.next()
 		if !ok {
-			p.reportRefusal(subject{module: mod.name},
+			p.reportRefusal(nodeChooser.shortageSubject(),
 				guestsMissing, mod.name, len(mod.guests), want, nodeChooser.explainShortage())
 			return
 		}

@@ -21,3 +21,23 @@ func TestRemovalIsPendingOnlyOnAReachableNode(t *testing.T) {
 		}
 	}
 }
+
+// Commands keep waiting after a refusal with this reason, so a lasting shortage must not have it.
+func TestShortageMayPassOnlyWhileANodeIsNotReady(t *testing.T) {
+	f := appFleet(t, 2, "one", `"place":{"replicas":2}`)
+	expect := func(when string, want api.PlanReason) {
+		t.Helper()
+		f.plan()
+		if len(f.report.Refused) != 1 || f.report.Refused[0].Reason != want {
+			t.Errorf("%s: want one refusal with the reason %q, got %+v", when, want, f.report.Refused)
+		}
+	}
+	f.want(appModule(2, "one", `"place":{"replicas":1}`))
+	f.plan()
+	f.want(appModule(3, "one", `"place":{"replicas":3}`))
+	expect("while a replica is being removed", api.PlanNodeNotReady)
+	f.converge()
+	expect("with too few nodes", "")
+	f.add("n3", 0, "")
+	expect("while a node initializes", api.PlanNodeNotReady)
+}

@@ -282,7 +282,7 @@ func (s *replicaSet) addMissing() {
 			if minimum := mod.pace().Minimum; count < minimum {
 				below = fmt.Sprintf(", below its minimum of %d", minimum)
 			}
-			p.reportRefusal(subject{module: mod.name}, replicasMissing,
+			p.reportRefusal(s.chooser.shortageSubject(), replicasMissing,
 				mod.name, count, mod.desired.Place.Replicas, below, s.chooser.explainShortage())
 			return
 		}
