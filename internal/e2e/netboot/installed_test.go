@@ -17,9 +17,11 @@ import (
 
 // installScript turns an image's root file system ($1) into a disk image with a shell on the
 // console and without the units that are slow to emulate, and builds an initrd that mounts it.
+// The disk has the size $2. The command $3 runs in the root file system first.
 const installScript = `set -eu
 mkdir root initrd initrd/bin initrd/dev initrd/root
 tar --zstd --numeric-owner -xf "$1" -C root
+chroot root sh -ec "$3"
 cat >root/etc/systemd/system/shell.service <<END
 [Service]
 ExecStart=/bin/sh -c 'stty -echo; echo shell is ready; PS1= exec sh'
@@ -33,7 +35,7 @@ for unit in getty.target getty@.service serial-getty@.service ssh.service system
 	ln -sf /dev/null root/etc/systemd/system/$unit
 done
 touch root/etc/machine-id # without it, systemd enables every unit
-mkfs.ext4 -q -d root root.raw 1G
+mkfs.ext4 -q -d root root.raw "$2"
 
 cp "$(command -v busybox)" initrd/bin
 modprobe -d root -S "$(ls root/lib/modules)" --show-depends -a virtio_pci virtio_blk virtio_net | awk '$1 == "insmod" && !seen[$2]++ { print $2 }' >modules
@@ -61,7 +63,13 @@ type installer struct {
 }
 
 func newInstaller(t *testing.T, ctx context.Context, s *lab.Site) *installer {
-	built, blobs, err := image.ReadDir(must[string](t)(rootImage()))
+	return newInstallerWith(t, ctx, s, must[string](t)(rootImage()), "1G", "true")
+}
+
+// newInstallerWith is newInstaller for another image and size of the root disk. The shell command
+// prepare runs in the root file system on the host, where it is much faster than under emulation.
+func newInstallerWith(t *testing.T, ctx context.Context, s *lab.Site, imageDir, diskSize, prepare string) *installer {
+	built, blobs, err := image.ReadDir(imageDir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,7 +78,7 @@ func newInstaller(t *testing.T, ctx context.Context, s *lab.Site) *installer {
 		files[f.Role] = must[string](t)(blobs.Path(f.Digest))
 	}
 	in := &installer{s, t, ctx, t.TempDir()}
-	in.host("sh", "-c", installScript, "sh", files["rootfs"])
+	in.host("sh", "-c", installScript, "sh", files["rootfs"], diskSize, prepare)
 	in.host("cp", files["kernel"], "kernel")
 	return in
 }
