@@ -45,7 +45,7 @@ var rootTools = strings.Fields(`nano vim-tiny less curl sudo python3 procps pciu
 // unrequestedUnits lists the units that the packages above enable when they are installed. They
 // are disabled, so that a node runs them only if its declaration says so.
 var unrequestedUnits = strings.Fields(
-	`smartmontools.service fio.service 'nvmf*' 'nvmefc*' 'e2scrub*' 'xfs_scrub*' 'uuidd*'`)
+	`smartmontools.service fio.service 'nvmf*' 'nvmefc*' 'e2scrub*' '*xfs_scrub*' 'uuidd*'`)
 
 // rootZFS maps each choice of ZFS implementation to the packages with its tools. Their services are masked
 // in the image, because the initrd has already imported the pool and, for zfs-fuse, started the daemon.
