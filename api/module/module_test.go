@@ -145,6 +145,15 @@ moves: fly
 	}
 }
 
+func TestLargestNumberIsRefusedAsAPort(t *testing.T) {
+	for _, field := range []string{"health", "database", "overlay"} {
+		text := "{module: a, place: {each_disk: true}, " + field + ": {port: 9223372036854775807}}"
+		if _, err := module.ParseDraft("m", []byte(text)); err == nil || !strings.Contains(err.Error(), field+".port") {
+			t.Errorf("%s: got the error %v, want one for its port", field, err)
+		}
+	}
+}
+
 func TestFirstUnmet(t *testing.T) {
 	profile := func(name string) string { return map[string]string{"arch": "amd64", "zfs": "openzfs"}[name] }
 	for _, c := range []struct {

@@ -140,7 +140,11 @@ func (m *Module) Validate() (errs []resource.FieldError) {
 		errs = append(errs, m.checkResources(ResourceListFields[i], list)...)
 	}
 	m.checkNotRedacted(report)
-	if conflict := m.selfConflict(); len(errs) == 0 && m.Place.EachDisk && conflict != "" {
+	if len(errs) > 0 || !m.Place.EachDisk {
+		return errs
+	}
+	// This check comes last, because it lists the module's ports, which must be valid for that.
+	if conflict := m.selfConflict(); conflict != "" {
 		report("place", "two disks on one node would both use %s; include {{ disk.id }} in its name, or declare ports", conflict)
 	}
 	return errs

@@ -55,6 +55,14 @@ func TestFuzzAPI(t *testing.T) {
 		rounds, perOperation = 1, 2
 	}
 	t.Parallel()
+	if isLong := perOperation > 2; isLong {
+		t.Run("numbers", func(t *testing.T) {
+			t.Parallel()
+			f := newAPIFuzzer(NewServer(t, "", withIdleProviders), *fuzzFrom, 0)
+			f.triesEveryNumber = true
+			f.run(1)
+		})
+	}
 	for seed := *fuzzFrom; seed < *fuzzFrom+rounds; seed++ {
 		// The engines get different requests, which doubles the coverage of the code they share.
 		t.Run(fmt.Sprint("sqlite/", seed), func(t *testing.T) {
@@ -82,6 +90,9 @@ type apiFuzzer struct {
 	succeeded map[string]bool   // by operation
 	refusals  map[string]string // the last response that was not a success, by operation
 	reported  map[string]bool
+
+	// triesEveryNumber also sends the extreme integers in each numeric field, which random changes rarely reach.
+	triesEveryNumber bool
 }
 
 // A fuzzSeed is a line of testdata/fuzz-seeds.txt.
@@ -264,7 +275,20 @@ func (f *apiFuzzer) fuzz(op *apiOperation, n int) {
 		}
 		f.send(f.allowedCaller(op), r)
 	}
+	if f.triesEveryNumber {
+		f.sendExtremeNumbers(op)
+	}
 	f.send(f.allowedCaller(op), f.validRequest(op))
+}
+
+func (f *apiFuzzer) sendExtremeNumbers(op *apiOperation) {
+	for _, path := range f.numberPaths(op.RequestBody.Content["application/json"].Schema, nil) {
+		for _, number := range []json.Number{"9223372036854775807", "-9223372036854775808"} {
+			r := f.validRequest(op)
+			r.body = setAt(r.body, path, number)
+			f.send(f.allowedCaller(op), r)
+		}
+	}
 }
 
 func (f *apiFuzzer) allowedCaller(op *apiOperation) *fuzzCaller {

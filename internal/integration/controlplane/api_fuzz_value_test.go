@@ -157,6 +157,52 @@ func (g *valueSource) mutate(s *apiSchema, name string, v any) any {
 	return g.hostile(s, v)
 }
 
+// firstItem stands for the first item of an array in the paths of numberPaths and setAt.
+const firstItem = "[0]"
+
+// numberPaths returns the path of each integer in a value of schema s, which is itself at the given path.
+func (g *valueSource) numberPaths(s *apiSchema, at []string) (all [][]string) {
+	const maxDepth = 9
+	s = g.doc.resolve(s)
+	if s.kind() == "integer" {
+		return [][]string{at}
+	}
+	if len(at) == maxDepth {
+		return nil
+	}
+	for _, alternative := range s.OneOf {
+		all = append(all, g.numberPaths(alternative, at)...)
+	}
+	if s.Items != nil {
+		all = append(all, g.numberPaths(s.Items, append(slices.Clip(at), firstItem))...)
+	}
+	for _, key := range slices.Sorted(maps.Keys(s.Properties)) {
+		all = append(all, g.numberPaths(s.Properties[key], append(slices.Clip(at), key))...)
+	}
+	return all
+}
+
+// setAt returns v with the given value at a path. It adds the objects and arrays that are missing.
+func setAt(v any, path []string, value any) any {
+	if len(path) == 0 {
+		return value
+	}
+	if path[0] == firstItem {
+		list, _ := v.([]any)
+		if len(list) == 0 {
+			list = []any{nil}
+		}
+		list[0] = setAt(list[0], path[1:], value)
+		return list
+	}
+	object, _ := v.(map[string]any)
+	if object == nil {
+		object = map[string]any{}
+	}
+	object[path[0]] = setAt(object[path[0]], path[1:], value)
+	return object
+}
+
 // forgeCursor replaces one part of an opaque cursor.
 func (g *valueSource) forgeCursor(cursor string) string {
 	text, _ := base64.RawURLEncoding.DecodeString(cursor)
