@@ -204,10 +204,9 @@ func (c *chooser) explainShortage() string {
 	return c.p.summarizeRejections(func(i int) rejection { return c.rejectReason(&c.p.nodes[i], count[i]) })
 }
 
-// shortageSubject returns the subject of the line which reports that no node can take another replica. Its
-// reason tells a waiting command if a node may be able to soon.
-func (c *chooser) shortageSubject() subject {
-	about := subject{module: c.mod.name}
+// withShortageReason completes the subject of a refusal which says that no node can take another replica.
+// The reason tells a waiting command if a node may be able to soon.
+func (c *chooser) withShortageReason(about subject) subject {
 	for i := range c.p.nodes {
 		if n := c.p.nodes[i].input; n != nil && n.State == api.NodeInitializing {
 			return about.because(api.PlanNodeNotReady)

@@ -316,7 +316,7 @@ func (p *plan) addGuests(mod *moduleState) {
 		}
 		i, ok := nodeChooser.next()
 		if !ok {
-			p.reportRefusal(nodeChooser.shortageSubject(),
+			p.reportRefusal(nodeChooser.withShortageReason(subject{module: mod.name}),
 				guestsMissing, mod.name, len(mod.guests), want, nodeChooser.explainShortage())
 			return
 		}
@@ -424,7 +424,7 @@ func (p *plan) restartGuest(mod *moduleState, g *api.Guest) {
 	c := p.guestChooser(mod, mod.startVersion, func(*node) rejection { return nil })
 	i, ok := c.next()
 	if !ok {
-		p.refuseGuest(g, about, guestRestartLacksNode, g.Name, c.explainShortage())
+		p.refuseGuest(g, c.withShortageReason(about), guestRestartLacksNode, g.Name, c.explainShortage())
 		return
 	}
 	s := p.assignGuest(mod, g, i, mod.startVersion, g.Stopped)

@@ -151,8 +151,8 @@ func (p *plan) startMigration(mod *moduleState, g *api.Guest, source nodePlaceme
 		if reason == nodeDrained {
 			advice = "; to stop it instead, drain with --force"
 		}
-		shortage := p.destinationChooser(mod, source, nil, false).explainShortage()
-		p.refuseGuest(g, about, migrationLacksNode, g.Name, n.title(), reason, shortage, advice)
+		c = p.destinationChooser(mod, source, nil, false)
+		p.refuseGuest(g, c.withShortageReason(about), migrationLacksNode, g.Name, n.title(), reason, c.explainShortage(), advice)
 		return false
 	case !ok || n.countMigrations() >= maxMigrations || !p.isOutcomeStored(g):
 		wait("waiting for other migrations to end")

@@ -41,3 +41,14 @@ func TestShortageMayPassOnlyWhileANodeIsNotReady(t *testing.T) {
 	f.add("n3", 0, "")
 	expect("while a node initializes", api.PlanNodeNotReady)
 }
+
+func TestUpdateThatNeedsASpareNodeMayPassWhileANodeInitializes(t *testing.T) {
+	const fields = `"place":{"replicas":1},"moves":"surge"`
+	f := appFleet(t, 1, "one", fields)
+	f.want(appModule(2, "two", fields))
+	f.add("n2", 0, "")
+	f.plan()
+	if len(f.report.Refused) != 1 || f.report.Refused[0].Reason != api.PlanNodeNotReady {
+		t.Errorf("want one refusal with the reason %q, got %+v", api.PlanNodeNotReady, f.report.Refused)
+	}
+}

@@ -282,7 +282,7 @@ func (s *replicaSet) addMissing() {
 			if minimum := mod.pace().Minimum; count < minimum {
 				below = fmt.Sprintf(", below its minimum of %d", minimum)
 			}
-			p.reportRefusal(s.chooser.shortageSubject(), replicasMissing,
+			p.reportRefusal(s.chooser.withShortageReason(subject{module: mod.name}), replicasMissing,
 				mod.name, count, mod.desired.Place.Replicas, below, s.chooser.explainShortage())
 			return
 		}
@@ -575,7 +575,7 @@ func (s *replicaSet) surgeUpdate(old []placementRef) {
 			continue
 		}
 		if s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+", which has an old version") == nil {
-			p.reportRefusal(n.subjectOf(pl), updateLacksReplacement,
+			p.reportRefusal(s.chooser.withShortageReason(n.subjectOf(pl)), updateLacksReplacement,
 				pl.Name, n.title(), pl.Version, s.chooser.explainShortage())
 			continue
 		}

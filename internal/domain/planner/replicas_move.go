@@ -64,7 +64,7 @@ func (s *replicaSet) reportUnmoved(d *departingReplica) {
 		forecast(s.p.report.Notes, willStopInPlace, pl.Name, s.p.drainPurpose(n))
 		return
 	}
-	s.p.reportRefusal(n.subjectOf(pl), moveLacksNode, pl.Name, n.title(), d.reason, shortage)
+	s.p.reportRefusal(s.chooser.withShortageReason(n.subjectOf(pl)), moveLacksNode, pl.Name, n.title(), d.reason, shortage)
 }
 
 // stopsInPlaceForReboot reports whether a replica on a rebooting node should stop in place instead of
