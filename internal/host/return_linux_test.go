@@ -203,6 +203,11 @@ func newReturningHost(t *testing.T) *returningHost {
 	p.node = p.enrollNode(h.testHost)
 	h.run()
 	p.placeModule(filepath.Join(h.dir, "motd"))
+	// The apply that placeModule requests also checks the disks, and reports them at some later time.
+	h.stop()
+	testbed.WaitFor(t, "the poll to end", func() bool { return strings.Contains(p.metrics(), "\nmuster_agent_connections 0\n") })
+	h.run()
+	p.awaitPoll()
 	p.restart()
 	p.expectReturn("after a restart of the control plane")
 	p.stop(h.stop)
