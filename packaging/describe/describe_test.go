@@ -61,3 +61,13 @@ func TestToRoff(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestManualDoesNotNameTheBuildersHome(t *testing.T) {
+	const (
+		help = `--dir string   state directory (default "/home/ann/.local/share/musterd")`
+		want = `--dir string   state directory (default "/var/lib/musterd")`
+	)
+	if got := withPackagedStateDir(help); got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"strings"
 )
 
@@ -42,7 +43,7 @@ func writeManual(w io.Writer, program string) error {
 func readHelp(program string) (string, error) {
 	if program != "muster" {
 		help, err := runGo("run", "./cmd/"+program, "--help")
-		return string(help), err
+		return withPackagedStateDir(string(help)), err
 	}
 	page, err := os.ReadFile("docs/reference/cli.md")
 	if err != nil {
@@ -51,6 +52,14 @@ func readHelp(program string) (string, error) {
 	// A title and a notice for contributors come before the first code block.
 	_, help, _ := strings.Cut(string(page), "\n\n```")
 	return "```" + help, nil
+}
+
+var stateDirDefault = regexp.MustCompile(`state directory \(default "[^"]*musterd"\)`)
+
+// withPackagedStateDir makes musterd's help name the package's state directory. Unless root builds the
+// package, the help names a directory in the builder's home.
+func withPackagedStateDir(help string) string {
+	return stateDirDefault.ReplaceAllLiteralString(help, `state directory (default "/var/lib/musterd")`)
 }
 
 // toRoff converts text with Markdown's headings and code blocks. It keeps the line breaks, because help is already wrapped.
