@@ -191,12 +191,12 @@ func (l *cloudLab) awaitSurvey(mark int, started time.Time) {
 	}))
 }
 
-// reset resets the machine. Restarting the agent stands for a boot of the old system, after which the
-// agent must reboot into the enrollment image.
+// reset resets the machine. Restarting the agent without its marker in /run stands for a boot of the old
+// system, after which the agent must reboot into the enrollment image.
 func (l *cloudLab) reset() {
 	mark, started := l.m.Mark(), time.Now()
 	l.run("machine", "factory-reset", l.m.Serial, "--yes", "--serial", l.m.Serial)
-	l.expect("sudo systemctl restart muster-host", ``)
+	l.expect("sudo rm /run/muster-host.started && sudo systemctl restart muster-host", ``)
 	l.awaitSurvey(mark, started)
 }
 
