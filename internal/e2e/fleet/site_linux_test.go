@@ -201,6 +201,10 @@ func (s *wholeSite) rotateKeys() {
 	s.operate("muster admin ca rotate")
 	s.await("muster admin ca retire --yes")
 	s.await("muster status | grep RETIRED_CA")
+	// Each member learns of the retirement by itself. One that restarts earlier still trusts both CAs.
+	for _, h := range s.nodes {
+		h.await("sh /etc/etcd/member warnings | grep RETIRED_CA")
+	}
 	s.operate("for member in $(muster module placements --module etcd -o name); do muster module restart $member --wait; done")
 	s.awaitCalm()
 }
