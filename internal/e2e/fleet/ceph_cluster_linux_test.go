@@ -19,8 +19,10 @@ const cephPackages = "ceph-mon,ceph-mgr,ceph-osd,ceph-volume,iproute2,jq,socat"
 // cephDiskSize leaves room for data beside what an OSD reserves.
 const cephDiskSize = 2 << 30
 
-// smallCephOptions is the value ceph_options for machines that share a few cores.
-const smallCephOptions = `mon_data_avail_warn = 5
+// smallCephOptions is the value ceph_options for machines that share a few cores. They also share the
+// test system's disk, of which less than the 6% that a monitor demands may be free.
+const smallCephOptions = `mon_data_avail_warn = 0
+mon_data_avail_crit = 0
 osd_memory_target = 1G
 osd_pool_default_pg_num = 8
 osd_pool_default_pg_autoscale_mode = off

@@ -70,7 +70,9 @@ func newCephFleet(t *testing.T) *cephFleet {
 	hosttest.Run(t, exec.Command("go", "build", "-o", f.shared+"/", "../../../cmd/muster"), "CGO_ENABLED=0")
 	hosttest.Run(t, exec.Command("cp", "testdata/ceph/client.py", f.shared))
 	f.mustSucceed(nil, os.WriteFile(f.shared+"/ca.pem", f.CA(), 0o644))
-	f.mustSucceed(nil, os.WriteFile(f.shared+"/small.yaml", []byte(f.guide.block("ceph_options:")), 0o644))
+	// The monitors ignore how full the test system's disk is, as with smallCephOptions.
+	small := strings.Replace(f.guide.block("ceph_options:"), "mon_data_avail_warn = 5", "mon_data_avail_warn = 0\n    mon_data_avail_crit = 0", 1)
+	f.mustSucceed(nil, os.WriteFile(f.shared+"/small.yaml", []byte(small), 0o644))
 	f.env = []string{"PATH=" + f.shared + ":" + os.Getenv("PATH"), "HOME=" + t.TempDir(), "MUSTER_URL=" + f.URL(), "MUSTER_KEY=" + f.Token, "MUSTER_CA=ca.pem"}
 
 	f.addNode(2)
