@@ -297,7 +297,7 @@ func (r *rack) checkDiskLife(m *installedMachine) {
 	r.expectOpen(m)
 
 	r.muster("machine", "set", m.Serial, "--ownership", "fleet", "--yes")
-	r.retry("disk", "expunge", m.DiskSerial(1), "--yes", "--serial", m.DiskSerial(1), "--reason", "test", "--erase", "--abandon-data", "counter")
+	r.retry("disk", "expunge", m.DiskSerial(1), "--yes", "--serial", m.DiskSerial(1), "--reason", "test", "--erase", "--abandon-data", "vault")
 	m.await("rm -f /run/starts; ! ls -d /srv/disks/* && ! ls /dev/mapper/muster-*")
 	r.addDisks(m) // only a blank disk can be adopted
 	r.muster("disk", "erasure", "ls")
