@@ -414,10 +414,15 @@ func TestPolicy(t *testing.T) {
 		p.WantProblem(ErrorOf(p.Admin.StartBurnIn(ctx, good.UUID, api.BurnInRequest{Seconds: 1})), api.CodeInvalid)
 		p.OK(approve(hurried, hurried.Serial))
 
-		p.Advance(time.Minute)
-		_, err := good.Announce()
-		p.OK(err)
-		p.OK(good.Survey())
+		// The booter keeps reporting, because its silence would disconnect the machine.
+		letPass := func(seconds int) {
+			for range seconds {
+				p.OK(p.Booter.ReportBooter(ctx, api.BooterStatus{Booter: "b1"}))
+				p.Advance(time.Second)
+			}
+			p.OK(p.Control.Expiry.Tick(ctx))
+		}
+		letPass(60)
 		r := result(api.BurnInPassed, 1)
 		r.ID = b.ID
 		p.OK(p.Enroll.ReportBurnIn(ctx, good.UUID, api.BusBurnInReport{Session: good.Session, Report: r}))
@@ -429,10 +434,7 @@ func TestPolicy(t *testing.T) {
 		p.WantErrorText(approve(good, ""), "has not passed one")
 		testbed.WaitFor(p, "the policy starts a longer one",
 			func() bool { b, _ = p.Admin.BurnIn(ctx, good.UUID); return b.Seconds == 61 })
-		p.Advance(61 * time.Second)
-		_, err = good.Announce()
-		p.OK(err)
-		p.OK(good.Survey())
+		letPass(61)
 		r.ID = b.ID
 		p.OK(p.Enroll.ReportBurnIn(ctx, good.UUID, api.BusBurnInReport{Session: good.Session, Report: r}))
 		p.OK(approve(good, ""))
