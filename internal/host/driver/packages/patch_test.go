@@ -348,8 +348,10 @@ func TestPatchInside(t *testing.T) {
 	t.Run("apt with a full disk", func(t *testing.T) {
 		h := newAptPatchHost(t, deb("app", "1"))
 		h.offer(deb("app", "2"))
-		for stage, dir := range map[api.PatchStage]string{api.PatchPrepare: "/var/lib/apt", api.PatchInstall: "/etc"} {
-			dir = h.packages.root + dir
+		dirs := map[api.PatchStage]string{api.PatchPrepare: "/var/lib/apt", api.PatchInstall: "/etc"}
+		// The order matters, because lists that are already up to date need no space.
+		for _, stage := range []api.PatchStage{api.PatchPrepare, api.PatchInstall} {
+			dir := h.packages.root + dirs[stage]
 			hosttest.Sh(t, fmt.Sprintf("cp -a %s /opt/copy && mount -t tmpfs -o size=16m tmpfs %[1]s && cp -aT /opt/copy %[1]s && rm -r /opt/copy", dir))
 			t.Cleanup(func() { hosttest.Sh(t, "umount "+dir) })
 			hosttest.Sh(t, "! cat /dev/zero >"+dir+"/filler")
