@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -231,9 +232,12 @@ func testPausedUnit(t *testing.T, s *Driver) {
 	declare(t, s, "p.service", true, true)
 
 	must(s.Pause("p.service"))
+	// The connection asks for the paused service until systemd closes the socket, which may be before Dial returns.
 	c, err := net.Dial("tcp", "127.0.0.1:7003")
-	must(err)
-	defer c.Close()
+	if !errors.Is(err, syscall.ECONNRESET) {
+		must(err)
+		defer c.Close()
+	}
 	hosttest.Sh(t, "timeout 60 sh -c 'until systemctl is-failed p.socket; do sleep 0.1; done' && ! systemctl is-enabled p.service")
 	serviceIs(t, s, "p.service", resource.Blocked, "no")
 	declare(t, s, "p.service", true, true)
