@@ -110,8 +110,16 @@ func TestLogsForReal(t *testing.T) {
 	}
 	say := func(text string) { m.mustExec("sh", "-c", `printf "$1\n" >> /shared/input`, "sh", text) }
 	write("input", "\x1b[31mred\x1b[0m\n"+strings.Repeat("x", 5000)+"\n")
-	addService("web", `while :; do read -r line && echo "$line" || sleep 0.1; [ "$line" != crash ] || break; done < /shared/input; echo 'fatal: disk full'; exit 7`)
+	addService("web", `until [ -e /shared/begin ]; do sleep 0.1; done
+		while :; do read -r line && echo "$line" || sleep 0.1; [ "$line" != crash ] || break; done < /shared/input; echo 'fatal: disk full'; exit 7`)
 	f.waitUntil("web is placed", func() bool { return f.placementsOn(m) == "web placed" })
+	awaitJournal := func(text string) {
+		f.waitUntil("the journal has "+text, func() bool { return len(f.machinesThatLogged("web", text)) > 0 })
+	}
+	// systemd may log the start after the service's first output, but the long line must be the last one.
+	awaitJournal("Started web.service")
+	write("begin", "")
+	awaitJournal("xxxxxxxx")
 
 	f.startCLI("module logs web-1").expectExit(false, `systemd: Started web.service`, `web: token is \[secret\]\n`, `web: red\n`, `web: x{1000}x{1000}x{1000}x{1000}x{96} \[truncated\]\n`)
 	f.startCLI("machine logs n1 --unit muster-host --since 1h -o json").expectExit(false, `(?m)^\{"time":"[^"]+","source":"muster-host","priority":"info","message":"linked as node`)
