@@ -23,6 +23,7 @@ resources:
     path: /etc/systemd/system/NAME.service
     content: |
       [Service]
+      Type=TYPE
       ExecStart=/bin/sh -c 'echo "token is $$(cat /etc/NAME.token)"; . /shared/NAME.sh'
       SyslogIdentifier=NAME
       [Install]
@@ -104,13 +105,13 @@ func TestLogsForReal(t *testing.T) {
 	m := f.addMachine(0)
 	m.enroll(nil)
 	f.mustSucceed(f.Admin.SetSecret(t.Context(), "token", api.SecretValue{Value: "planted-value"}))
-	addService := func(name, script string) {
+	addService := func(name, serviceType, script string) {
 		write(name+".sh", script)
-		f.addModule(strings.ReplaceAll(loggingModule, "NAME", name))
+		f.addModule(strings.NewReplacer("NAME", name, "TYPE", serviceType).Replace(loggingModule))
 	}
 	say := func(text string) { m.mustExec("sh", "-c", `printf "$1\n" >> /shared/input`, "sh", text) }
 	write("input", "\x1b[31mred\x1b[0m\n"+strings.Repeat("x", 5000)+"\n")
-	addService("web", `until [ -e /shared/begin ]; do sleep 0.1; done
+	addService("web", "simple", `until [ -e /shared/begin ]; do sleep 0.1; done
 		while :; do read -r line && echo "$line" || sleep 0.1; [ "$line" != crash ] || break; done < /shared/input; echo 'fatal: disk full'; exit 7`)
 	f.waitUntil("web is placed", func() bool { return f.placementsOn(m) == "web placed" })
 	awaitJournal := func(text string) {
@@ -133,12 +134,16 @@ func TestLogsForReal(t *testing.T) {
 	follower.await("[truncated]")
 	say("first")
 	follower.await("web: first")
-	addService("broken", "echo 'cannot open /data: permission denied' >&2; exit 3\n")
+	// The agent reads the last lines only once, as soon as the start fails. With the type notify, the start
+	// lasts until the script exits, which it does when the journal has those lines.
+	addService("broken", "notify", `echo 'cannot open /data: permission denied' >&2
+		until journalctl -q -u broken | grep -q 'permission denied'; do sleep 0.1; done; exit 3`)
 	f.waitUntil("the failure is reported", func() bool {
 		r, err := f.Admin.NodeReport(t.Context(), m.node)
 		return err == nil && r.Report.Outcome == "failed"
 	})
-	f.startCLI("machine config report n1").expectExit(true, `exit status 3`, `last log lines of service:broken.service:\n(.*\n)*  broken: token is \[secret\]\n  broken: cannot open /data: permission denied`)
+	f.startCLI("machine config report n1").expectExit(true, `exit status 3`,
+		`last log lines of service:broken.service:\n(.*\n)*  broken: token is \[secret\]\n(  systemd: .*\n)*  broken: cannot open /data: permission denied`)
 	say("crash")
 	follower.await("status=7")
 	follower.await("disk full")
