@@ -162,8 +162,10 @@ func TestLogsForReal(t *testing.T) {
 	f.startCLI("machine credential rekey n1 --wait").expectExit(false)
 	follower = f.startCLI("machine logs n1 --unit muster-host --follow")
 	follower.await("rotated the key pair")
-	m.mustExec("systemctl", "restart", "muster-host")
+	// Only the agent gets the signal, as with its packaged unit. Otherwise it may first report that journalctl has ended.
+	m.mustExec("systemctl", "kill", "--kill-whom=main", "muster-host")
 	follower.expectExit(true, "its agent is stopping")
+	m.mustExec("systemctl", "restart", "muster-host")
 
 	f.waitUntil("the agent has reconnected", func() bool {
 		return f.Admin.NodeLogs(t.Context(), m.node, api.LogQuery{}, func(api.LogBatch) error { return nil }) == nil
