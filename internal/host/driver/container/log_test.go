@@ -16,7 +16,7 @@ func testLogs(t *testing.T, c *Driver) {
 	put := func(script string) {
 		putContainer(t, c, &resource.Container{Name: "lg", Image: "bb:1", Network: "none", Command: []string{"/bin/busybox", "sh", "-c", "trap exit TERM; " + script + "; /bin/busybox sleep 600 & wait"}})
 	}
-	put("echo one; echo two; /bin/busybox sleep 0.1; echo three >&2")
+	put("echo one; echo two; echo three >&2")
 	defer c.Remove("lg")
 	var log *containerLog
 	var got []string
@@ -25,7 +25,9 @@ func testLogs(t *testing.T, c *Driver) {
 		if err := log.Tail(t.Context(), 5, func(l api.LogLine) { got = append(got, l.Sanitized().Message) }); err != nil {
 			t.Fatalf("tail = %q, %v", got, err)
 		}
-		return slices.Equal(got, []string{"one", "two", "three"})
+		// The runtime reads the two streams separately, so the line of standard error may be anywhere.
+		stdout := slices.DeleteFunc(slices.Clone(got), func(line string) bool { return line == "three" })
+		return len(got) == 3 && slices.Equal(stdout, []string{"one", "two"})
 	})
 	if !complete {
 		t.Fatalf("tail = %q", got)
