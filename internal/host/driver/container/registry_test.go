@@ -171,11 +171,7 @@ func testSettings(t *testing.T, c *Driver, pid int) {
 		Command: []string{"/bin/sh", "-c", "trap exit TERM; /bin/busybox nc -ll -p 8000 -e " + respond + " & wait"}})
 	defer c.Remove("se")
 	namespace, _ := os.Readlink("/proc/self/ns/pid")
-	inNetworkOf(t, pid, func() error {
-		if conn, err := net.Dial("tcp", "127.0.0.1:8090"); err == nil {
-			conn.Close()
-			return fmt.Errorf("the port is open on another address")
-		}
+	checkResponse := func() error {
 		conn, err := net.DialTimeout("tcp", "127.0.0.2:8090", testbed.Patience)
 		if err != nil {
 			return err
@@ -187,6 +183,18 @@ func testSettings(t *testing.T, c *Driver, pid int) {
 			return fmt.Errorf("the container responds %q", got)
 		}
 		return nil
+	}
+	inNetworkOf(t, pid, func() (err error) {
+		if conn, err := net.Dial("tcp", "127.0.0.1:8090"); err == nil {
+			conn.Close()
+			return fmt.Errorf("the port is open on another address")
+		}
+		// The container counts as running before its server listens.
+		testbed.Poll(func() bool {
+			err = checkResponse()
+			return err == nil
+		})
+		return err
 	})
 }
 
