@@ -158,9 +158,10 @@ func changedUnit(t *testing.T, s *Driver) {
 	if err := s.Restart("b.service"); err != nil {
 		t.Error(err)
 	}
-	if b, _ := os.ReadFile("/run/which"); string(b) != "two\n" {
-		t.Errorf("the service runs with its old unit file: %s", b)
-	}
+	testbed.WaitFor(t, "the service runs with its new unit file", func() bool {
+		b, _ := os.ReadFile("/run/which")
+		return string(b) == "two\n"
+	})
 	declare(t, s, "b.service", false, false)
 	if err := os.Remove("/etc/systemd/system/b.service"); err != nil {
 		t.Fatal(err)
