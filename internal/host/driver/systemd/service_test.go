@@ -188,7 +188,7 @@ func refusedUnits(t *testing.T, s *Driver) {
 		"masked.service": "systemctl unmask masked.service", "bad.service": "cannot use the unit file", "killed.service": "killed by a signal (signal 9, SIGKILL)",
 		"passed-over.service": "the start was skipped because ConditionPathExists=!/etc is not met", "nowhere.service": "this machine has no unit nowhere.service",
 	} {
-		err := s.Put(&resource.Service{Name: name})
+		err := putFailing(t, s, name)
 		if err == nil || !strings.Contains(err.Error(), words) {
 			t.Errorf("%s: %v", name, err)
 		} else {
@@ -197,6 +197,26 @@ func refusedUnits(t *testing.T, s *Driver) {
 	}
 	declare(t, s, "static.service", false, true)
 	declare(t, s, "once.service", true, false)
+}
+
+// putFailing declares a unit that cannot run, and returns the driver's error. On a loaded machine, a program
+// may need longer than startWatchTime to fail. If the driver has watched for that long, putFailing tries again.
+func putFailing(t *testing.T, s *Driver, name string) error {
+	t.Helper()
+	const attempts = 5
+	for range attempts {
+		began := time.Now()
+		if err := s.Put(&resource.Service{Name: name}); err != nil {
+			return err
+		}
+		if time.Since(began) < startWatchTime {
+			return nil
+		}
+		if err := s.Halt(name); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return nil
 }
 
 func testSocketUnit(t *testing.T, s *Driver) {
