@@ -209,6 +209,8 @@ func TestFailedExclusiveContainerTriggersAnApply(t *testing.T) {
 			t.Errorf("%+v: trigger %q while it is healthy", c, got)
 		}
 		l.Close()
+		// A child process that another test has just forked holds a copy of the listener until it calls exec.
+		testbed.WaitFor(t, "the port to close", func() bool { return !probeOne(t.Context(), d.Checks[0]).Healthy })
 		for _, want := range []string{c.want, ""} { // further attempts are left to the backoff
 			// After a restart, a single probe changes the verdict.
 			m.setDeclaration(d, resource.Report{Lines: []resource.Line{{Ref: "container:job", Outcome: resource.OutcomeChanged}}})
