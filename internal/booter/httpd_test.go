@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"net/http/httptrace"
 	"os"
 	"path/filepath"
 	"strings"
@@ -140,25 +139,30 @@ func TestServiceTag(t *testing.T) {
 	}
 }
 
+// TestKeepAlive dials by itself, because an http.Client may drop a good connection on a busy machine.
 func TestKeepAlive(t *testing.T) {
 	b, _ := startServing(t)
-	reused := 0
-	for range 3 {
-		r, _ := http.NewRequest("GET", fileURL(b, "52-54-00-77-00-01"), nil)
-		r = r.WithContext(httptrace.WithClientTrace(r.Context(), &httptrace.ClientTrace{GotConn: func(i httptrace.GotConnInfo) {
-			if i.Reused {
-				reused++
-			}
-		}}))
-		a, err := http.DefaultClient.Do(r)
-		if err != nil {
-			t.Fatal(err)
-		}
-		io.Copy(io.Discard, a.Body)
-		a.Body.Close()
+	request, _ := http.NewRequest(http.MethodGet, fileURL(b, "52-54-00-77-00-01"), nil)
+	c, err := net.Dial("tcp4", request.URL.Host)
+	if err != nil {
+		t.Fatal(err)
 	}
-	if reused < 2 {
-		t.Errorf("%d of 2 requests used the connection again", reused)
+	defer c.Close()
+	responses := bufio.NewReader(c)
+	for n := 1; n <= 3; n++ {
+		if err := request.Write(c); err != nil {
+			t.Fatalf("request %d: %v", n, err)
+		}
+		response, err := http.ReadResponse(responses, request)
+		if err != nil {
+			t.Fatalf("response %d: %v", n, err)
+		}
+		if _, err := io.Copy(io.Discard, response.Body); err != nil {
+			t.Fatalf("response %d: %v", n, err)
+		}
+		if response.Close {
+			t.Fatalf("response %d ends the connection", n)
+		}
 	}
 }
 
