@@ -110,7 +110,10 @@ func TestImpactPreview(t *testing.T) {
 		f.Expect(cmdutil.ExitFailed, "", declare, `(?s)web2: removes file:/etc/old\n.*Type the number of targets`)
 		f.Succeed(declare+" --yes", `(?s)1 of 2: .*\n2 of 2: `)
 		for _, node := range []string{"web1", "web2"} { // it has waited for both
-			f.Succeed("machine config owned "+node, "/etc/new")
+			f.Succeed("machine config report --briefing "+node, "/etc/new")
+		}
+		for _, node := range []string{"web1", "web2"} { // an agent sends its ledger after its report
+			f.Eventually("machine config owned "+node, "/etc/new")
 		}
 
 		dial := f.Dial
