@@ -133,6 +133,8 @@ func TestSeveralMachines(t *testing.T) {
 	f.Expect(cmdutil.ExitOK, "2\nSIM00001\nSIM00002\n", "machine expunge web1 old --reason flood")
 	f.Succeed("machine fence web1 old --confirm-off --reason unplugged", "web1 .* is fenced", "old .* is fenced")
 	f.Eventually("machine ls --former -o name", `\S+\n\S+\n`)
+	// web1 is still running. It must not boot to erase its disks, because the erasure could then no longer be canceled.
+	f.WriteFile("dev/netboot-down", "")
 	f.Expect(cmdutil.ExitFailed, "2\nSIM00001\nSIM00001\n", "machine erase web1 old", "disks of web1 .* will be erased", "is not the serial number of machine old",
 		`(?s)/dev/sda [^\n]* SIM00001-1 .*Type the serial number of machine web1`)
 	both := sim.Hardware(1).UUID + " " + sim.Hardware(2).UUID
