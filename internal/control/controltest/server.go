@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -308,6 +309,9 @@ func (p *Server) WalkStateFiles(f func(path string, content string)) {
 			return nil
 		}
 		b, err := os.ReadFile(path)
+		if errors.Is(err, os.ErrNotExist) {
+			return nil // the running server has renamed a temporary file
+		}
 		f(path, string(b))
 		return err
 	}))
