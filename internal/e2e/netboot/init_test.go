@@ -35,7 +35,7 @@ func TestInitForReal(t *testing.T) {
 	t.Cleanup(cancel)
 	segment := must[*lab.Segment](t)(lab.NewSegment(ctx))
 	t.Cleanup(func() { segment.Close() })
-	startRouter(t, ctx, segment, nil)
+	startRouter(t, ctx, segment)
 
 	first := newDebianServer(t, ctx, segment.Namespace, "first", t.Output())
 	first.checkInitRefusals()

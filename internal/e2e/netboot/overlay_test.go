@@ -46,7 +46,7 @@ func (n *overlayNode) show(command string, patterns ...string) {
 func TestWireGuardInVM(t *testing.T) {
 	testbed.Part(t, "vm-wireguard")
 	ctx, s := newLabWith(t, lab.BIOS, rootImage)
-	startRouter(t, ctx, s.Segment, filterAptIndexes(t, ctx, "wireguard-tools", "wireguard-go"))
+	startRouter(t, ctx, s.Segment)
 	cli := func(args ...string) {
 		t.Helper()
 		t.Logf("$ muster %s\n%s", strings.Join(args, " "), must[string](t)(s.CLI(ctx, args...)))
@@ -86,8 +86,10 @@ func TestWireGuardInVM(t *testing.T) {
 		n.id = awaitLinked(t, ctx, s, n.m, time.Time{})
 		address := must[api.BootRecord](t)(s.Operator.BootRecord(ctx, n.m.MAC)).Address
 		_, n.port, _ = net.SplitHostPort(must[string](t)(s.Forward(address + ":22")))
-		cli("machine", "config", "set", n.id, write("unsigned.yaml", "resources:\n"+allowUnsigned))
-		awaitApplied(t, ctx, s, n.m, n.id, time.Time{})
+		n.ok(s.Until(ctx, n.m.Name+" is in service", func() (bool, error) {
+			node, err := s.Operator.Node(ctx, n.id)
+			return err == nil && node.State == api.NodeInService, err
+		}))
 	}
 	a, b := nodes[0], nodes[1]
 	// A packet as large as the MTU must pass without fragments.

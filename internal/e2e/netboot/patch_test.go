@@ -17,7 +17,7 @@ import (
 func TestKernelPatchInVM(t *testing.T) {
 	testbed.Part(t, "vm-patch-kernel")
 	l := newCloudLabWith(t, lab.BIOS, "trixie", "outdated")
-	startRouter(t, l.ctx, l.Segment, nil)
+	startRouter(t, l.ctx, l.Segment)
 	policy := must[api.BootPolicy](t)(l.Operator.BootPolicy(l.ctx))
 	policy.Networks[0].Gateway = routerIP
 	must[api.BootPolicy](t)(l.Operator.SetBootPolicy(l.ctx, policy))

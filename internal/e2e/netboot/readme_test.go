@@ -29,10 +29,6 @@ var quickKernelArgs = strings.Fields(`mitigations=off init_on_alloc=0 cryptomgr.
 // scalar code, above all when a root file system is unpacked.
 const quickCPU = "qemu64,+rdrand"
 
-// allowUnsigned is a resource that lets apt use the indexes of filterAptIndexes.
-const allowUnsigned = `  - file: {path: /etc/apt/apt.conf.d/90unsigned, content: "Acquire::AllowInsecureRepositories true;\nAPT::Get::AllowUnauthenticated true;\n"}
-`
-
 // TestLabREADME types the README's first server on a new Debian system with systemd. That must take
 // a blank QEMU machine to a node that runs chrony and accepts an SSH login. Then it reboots the
 // muster server.
@@ -182,7 +178,7 @@ func newREADMERun(t *testing.T, ctx context.Context, programs string, firmware l
 			t.Error(err)
 		}
 	})
-	r.router = startRouter(t, ctx, r.site.Segment, nil)
+	r.router = startRouter(t, ctx, r.site.Segment)
 	r.debianServer = newDebianServer(t, ctx, r.site.Namespace, "server", out)
 	// QEMU emulates ERMS copies byte by byte, which slows unpacking the root file system.
 	cpu := "max,-erms,-la57"

@@ -28,9 +28,7 @@ type router struct {
 	sawChrony atomic.Bool // chronyd has sent an NTP request
 }
 
-// startRouter starts a router. If indexes is not nil, the router serves it in place of
-// the mirror's package indexes.
-func startRouter(t *testing.T, ctx context.Context, s *lab.Segment, indexes aptIndexes) *router {
+func startRouter(t *testing.T, ctx context.Context, s *lab.Segment) *router {
 	t.Helper()
 	host := must[*lab.Peer](t)(s.NewPeer(ctx, routerIP))
 	if err := lab.IP(ctx, "-n", host.Name, "addr", "add", internetIP+"/32", "dev", "lo"); err != nil {
@@ -51,9 +49,6 @@ func startRouter(t *testing.T, ctx context.Context, s *lab.Segment, indexes aptI
 	proxy := &http.Server{Handler: &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
 		r.Out.URL.Scheme, r.Out.URL.Host = "http", r.In.Host
 	}}}
-	if indexes != nil {
-		proxy.Handler = indexes.overlay(proxy.Handler)
-	}
 	t.Cleanup(func() {
 		dns.Close()
 		ntp.Close()
