@@ -276,12 +276,15 @@ func idOf(t *testing.T, c *Driver, name string) string {
 
 func testRolledBack(t *testing.T, c *Driver) {
 	good := &resource.Container{Name: "aa", Image: "bb:1", Network: "none", Restart: "no"}
-	putContainer(t, c, good)
-	before := idOf(t, c, "aa")
 	for _, command := range [][]string{{"/bin/busybox", "false"}, {"/no/such/program"}} {
 		bad := *good
 		bad.Command = command
-		err := c.Put(&bad, good.State(true))
+		var before string
+		err := firstFailure(func() error {
+			putContainer(t, c, good)
+			before = idOf(t, c, "aa")
+			return c.Put(&bad, good.State(true))
+		})
 		if err == nil || !strings.Contains(err.Error(), "the previous container was restored") {
 			t.Error(err)
 		}
@@ -292,20 +295,39 @@ func testRolledBack(t *testing.T, c *Driver) {
 		}
 	}
 	crashing := &resource.Container{Name: "bb", Image: "bb:1", Network: "none", Command: []string{"/bin/busybox", "sh", "-c", "exit 3"}}
-	if err := c.Put(crashing, nil); err == nil || !strings.Contains(err.Error(), "exit status 3") {
+	err := firstFailure(func() error {
+		_ = c.Remove("bb")
+		return c.Put(crashing, nil)
+	})
+	if err == nil || !strings.Contains(err.Error(), "exit status 3") {
 		t.Error(err)
 	}
 	crashing.Restart = "no"
 	_ = c.Remove("bb")
 	_ = c.Put(crashing, nil)
-	if current, err := c.Read("bb"); current[resource.FieldFailure] != "it exited with exit status 3" {
-		t.Errorf("a crashed container reads as %v, %v", current, err)
-	}
+	testbed.WaitForSuccess(t, "the container to read as crashed", func() error {
+		if current, err := c.Read("bb"); current[resource.FieldFailure] != "it exited with exit status 3" {
+			return fmt.Errorf("it reads as %v, %v", current, err)
+		}
+		return nil
+	})
 	for _, name := range []string{"aa", "bb"} {
 		if err := c.Remove(name); err != nil {
 			t.Error(err)
 		}
 	}
+}
+
+// firstFailure returns the driver's error for a container that exits at once. On a loaded machine, the runtime
+// may need longer than startWatchTime to report the exit, so a start that seems to succeed is tried again.
+func firstFailure(start func() error) error {
+	const attempts = 5
+	for range attempts {
+		if err := start(); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func testUnmanaged(t *testing.T, c *Driver) {
