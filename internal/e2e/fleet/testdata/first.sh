@@ -56,6 +56,10 @@ first() {
 	# Switching bundles would create a different control plane.
 	fails muster-host reconcile --bundle /shared/none.yaml
 	control_plane_is_up
+	# If the agent was killed while musterd was starting, it has yet to record that start. It must not repeat it.
+	invocation=$(systemctl show --property InvocationID musterd.service)
+	muster-host reconcile
+	[ "$(systemctl show --property InvocationID musterd.service)" = "$invocation" ]
 	nothing_to_do
 	shown "$(sed -n '2,$p' /shared/commands)"
 
