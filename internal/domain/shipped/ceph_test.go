@@ -3,6 +3,7 @@ package shipped
 import (
 	"os"
 	"os/exec"
+	"path"
 	"strings"
 	"testing"
 
@@ -62,6 +63,38 @@ func TestCephOSDDecisions(t *testing.T) {
 			cmd.Stdin = strings.NewReader(cephSnapshot)
 			if out, err := cmd.CombinedOutput(); err != nil || strings.TrimSpace(string(out)) != c.want {
 				t.Errorf("got %q, %v; want %q", out, err, c.want)
+			}
+		})
+	}
+}
+
+// Any command can time out. A host bucket that was left outside the root would never get data.
+func TestCephHostIsPlacedByOneCommand(t *testing.T) {
+	testbed.Program(t, "jq")
+	for _, c := range []struct{ name, node, rack, want string }{
+		{"new host", "4", "", "ceph osd crush add-bucket n-4 host root=default\n"},
+		{"new host in a rack", "4", "b", "ceph osd crush add-bucket n-4 host root=default rack=rack-b\n"},
+		{"new label", "3", "b", "ceph osd crush move n-3 root=default rack=rack-b\n"},
+		{"unchanged", "3", "a", ""},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			n := newStubbedNode(t, "jq", "sed", "tr", "tail")
+			for _, source := range []string{"ceph-mon/common.sh", "ceph-osd/cluster.jq"} {
+				text, err := os.ReadFile(source)
+				if err != nil {
+					t.Fatal(err)
+				}
+				n.write(path.Base(source), string(text))
+			}
+			n.write("common.sh", n.read("common.sh")+`
+				ceph_as() { shift; ceph "$@"; }
+				read_as() { jq '[.status, .map, .tree, .rules]' snapshot; }`)
+			n.write("snapshot", cephSnapshot)
+			n.write("settings", "hostname=n\nnode="+c.node+"\nrack="+c.rack+"\n")
+			n.stub("ceph", "exit 124") // the script ends at its first change
+			got := n.run("ceph-osd/osd.sh", "locate_host", "case $1 in\nrun |", "take_snapshot\ncase $1 in\nlocate_host |")
+			if got != c.want {
+				t.Errorf("got %q, want %q", got, c.want)
 			}
 		})
 	}

@@ -53,10 +53,12 @@ locate_host() {
 	[ -z "$refusal" ] || no "$refusal"
 	if [ -z "$host" ]; then
 		host=$(bucket_name "$(setting hostname)")$suffix
-		cluster osd crush add-bucket "$host" host
+		# One command creates and places the bucket, because a later attempt takes any bucket for placed.
+		cluster osd crush add-bucket "$host" host root=default ${rack:+"rack=$rack"}
+	else
+		cluster osd crush move "$host" root=default ${rack:+"rack=$rack"}
+		remove_empty_rack "$was"
 	fi
-	cluster osd crush move "$host" root=default ${rack:+"rack=$rack"}
-	remove_empty_rack "$was"
 }
 
 # spread_over_racks is never undone by these scripts, because that would reduce safety.
