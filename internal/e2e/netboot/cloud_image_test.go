@@ -238,10 +238,7 @@ func (l *cloudLab) install(hostname string, flags ...string) (nodeID string) {
 		l.Fatalf("%v%s", err, l.m.Tail())
 	}
 	l.expect("sudo cloud-init status --wait", `status: done`)
-	if err := l.Until(l.ctx, "the node is in service", func() (bool, error) {
-		n, err := l.Operator.Node(l.ctx, id)
-		return err == nil && n.State == api.NodeInService, err
-	}); err != nil {
+	if err := waitUntilInService(l.ctx, l.Site, id); err != nil {
 		l.run("machine", "conditions", id)
 		l.Fatal(err)
 	}

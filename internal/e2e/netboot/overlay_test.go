@@ -86,10 +86,7 @@ func TestWireGuardInVM(t *testing.T) {
 		n.id = awaitLinked(t, ctx, s, n.m, time.Time{})
 		address := must[api.BootRecord](t)(s.Operator.BootRecord(ctx, n.m.MAC)).Address
 		_, n.port, _ = net.SplitHostPort(must[string](t)(s.Forward(address + ":22")))
-		n.ok(s.Until(ctx, n.m.Name+" is in service", func() (bool, error) {
-			node, err := s.Operator.Node(ctx, n.id)
-			return err == nil && node.State == api.NodeInService, err
-		}))
+		n.ok(waitUntilInService(ctx, s, n.id))
 	}
 	a, b := nodes[0], nodes[1]
 	// A packet as large as the MTU must pass without fragments.

@@ -92,6 +92,13 @@ func (n *sharedNode) testRoot() {
 	t.Logf("\n%s", lab.StageTable([]string{"reboot"}, []*lab.Stages{again}))
 }
 
+func waitUntilInService(ctx context.Context, s *lab.Site, nodeID string) error {
+	return s.Until(ctx, "node "+nodeID+" is in service", func() (bool, error) {
+		n, err := s.Operator.Node(ctx, nodeID)
+		return err == nil && n.State == api.NodeInService, err
+	})
+}
+
 // awaitLinked waits until the machine's agent has connected after the given time, and
 // returns the node ID.
 func awaitLinked(t *testing.T, ctx context.Context, s *lab.Site, m *lab.Machine, after time.Time) (id string) {
