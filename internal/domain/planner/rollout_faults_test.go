@@ -298,6 +298,27 @@ func TestCorrectedVersionRepairsWholeCluster(t *testing.T) {
 	f.expectVersions("222")
 }
 
+func TestCorrectionHasCanaryWhileMembersCatchUp(t *testing.T) {
+	const cluster = threeReplicas + holdsData
+	for elapsed, want := range map[time.Duration]string{time.Second: "211", 11 * time.Minute: "222"} {
+		f := newFleet(t)
+		f.budget = api.DefaultBudget
+		for _, id := range []string{"n1", "n2", "n3"} {
+			f.add(id, 0, "")
+		}
+		f.converge()
+		f.want(appModule(1, "a", cluster))
+		f.plan()
+		for _, id := range f.where("app") {
+			f.hosts[id].behind[f.on("app", id).ID] = true
+		}
+		f.advance(elapsed)
+		f.want(appModule(2, "b", cluster))
+		f.plan()
+		f.expectVersions(want)
+	}
+}
+
 func TestCorrectedVersionCancelsReplacementItCannotUpdate(t *testing.T) {
 	fields := func(mib string) string {
 		return threeReplicas + `,"moves":"surge","health":{"port":5432,"caught_up":"/caught-up"},"asks":{"durable_mib":` + mib + `}`

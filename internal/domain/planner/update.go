@@ -311,12 +311,12 @@ func (p *plan) updateWait(mod *moduleState, n *node, at int) (stopCause, string)
 	pl := &n.planned.Placements[at]
 	// A placement that an unwanted revision has left broken is repaired outside the batches and the
 	// budget, once the canary has passed. If no member of a cluster is serving, a canary could not come
-	// up alone, so all members are repaired at once.
+	// up alone, so all members are repaired at once, except those that may yet come up as they are.
 	isBroken := pl.Unverified != nil && !mod.isStable(pl) && !n.needsBudget(at)
 	repairs := false
 	if isBroken && !mod.isOnHold() {
 		clusterIsDown := mod.progress.serving == 0 && n.isReachable() && p.mayNeedPeers(mod.desired)
-		repairs = mod.canaryPassed() || clusterIsDown
+		repairs = mod.canaryPassed() || clusterIsDown && !p.mayYetCatchUp(mod, n, at)
 	}
 	switch reason := p.deferReason(n, pl); {
 	case repairs && !n.isUnapproved() && n.input.Disconnected:
@@ -337,6 +337,13 @@ func (p *plan) updateWait(mod *moduleState, n *node, at int) (stopCause, string)
 		return forUpdate, "waiting for a healthy placement to become the canary"
 	}
 	return forUpdate, ""
+}
+
+// mayYetCatchUp reports whether the node's unverified placement at the given index is healthy, and still
+// has time to catch up with its peers.
+func (p *plan) mayYetCatchUp(mod *moduleState, n *node, at int) bool {
+	seen := n.currentReport(at)
+	return seen != nil && seen.Healthy && p.verificationFailure(mod.desired, n, at) == ""
 }
 
 // newPlacementWait returns why node n must wait for its first placement of a module, or
