@@ -260,6 +260,13 @@ func (b *invariants) checkRestarts(p *process) {
 // isLeaving reports whether the planner has decided to end the machine's placements for its removal.
 func (m *machine) isLeaving() bool { return m.removal != nil && m.removal.decided }
 
+// isEndedForRemoval reports whether the planner has decided to end the process, because its machine is
+// being removed. It ends replicas before the machine's other placements.
+func (p *process) isEndedForRemoval() bool {
+	_, isDecided := p.m.decisions[p.placement]
+	return p.m.isLeaving() || p.m.removal != nil && isDecided
+}
+
 // checkCanary fails if a version that cannot pass verification runs on more placements
 // than its rollout's canary size.
 //
@@ -282,7 +289,7 @@ func (b *invariants) checkCanary(p *process) {
 	}
 	var nodes []string
 	for _, other := range w.processesOf(p.module) {
-		replaced := other.m.isLeaving() || slices.Contains(v.drained, other.placement)
+		replaced := other.isEndedForRemoval() || slices.Contains(v.drained, other.placement)
 		if other.image == p.image && other.onFailingNode == p.onFailingNode && !replaced {
 			nodes = append(nodes, other.m.name)
 		}

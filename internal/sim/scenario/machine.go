@@ -139,7 +139,8 @@ func (m *machine) wipe() {
 
 // powerOn starts the machine's existing containers and then its agent.
 func (m *machine) powerOn() {
-	if m.on || m.nodeID == "" {
+	// Without a credential, as before enrollment and after retirement, a real agent only waits for one.
+	if m.on || m.nodeID == "" || m.node.Credentials.Current.URL == "" {
 		return
 	}
 	m.boots++
