@@ -100,6 +100,27 @@ func TestCephHostIsPlacedByOneCommand(t *testing.T) {
 	}
 }
 
+func TestCephMonitorFinishesInterruptedDeparture(t *testing.T) {
+	n := newStubbedNode(t, "mkdir", "tail")
+	common, err := os.ReadFile("ceph-mon/common.sh")
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.write("common.sh", string(common))
+	n.write("settings", "placement_name=a\nplacement_id=1\n")
+	if err := os.MkdirAll(path.Join(n.dir, "muster-a-1/old"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	n.write("muster-a-1/leaving", "")
+	n.stub("rm", "")
+	n.stub("systemctl", "")
+	const want = "rm -rf /etc/ceph/ceph.client.admin.keyring muster-a-1/before-recovery muster-a-1/old\n" +
+		"systemctl start muster-ceph-mon\nmon.a-1 has left the cluster\n"
+	if got := n.run("ceph-mon/mon.sh", "evacuate", "/var/lib/ceph/", ""); got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestCephHealthChecks(t *testing.T) {
 	cmd := exec.Command(testbed.Program(t, "jq"), "-r", "-f", "ceph-mon/health.jq")
 	cmd.Stdin = strings.NewReader(`{"checks": {

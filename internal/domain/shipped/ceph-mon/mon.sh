@@ -168,12 +168,15 @@ ok_to_stop() {
 	read_as client.admin "mon ok-to-stop: $name" >/dev/null || no "the monitors may have no quorum without mon.$name"
 }
 
-# discard_store stops a monitor that is no longer a member, and deletes its keys.
+# discard_store stops a monitor that is no longer a member, and deletes its keys. The renamed store
+# is deleted last, so that a later call finishes an interrupted one.
 discard_store() {
-	[ -d "$store" ] || return 0
-	systemctl stop muster-ceph-mon
-	mv "$store" "$state/old"
-	rm -rf "$state/old" "$state/before-recovery" $admin_keyring
+	if [ -d "$store" ]; then
+		systemctl stop muster-ceph-mon
+		mv "$store" "$state/old"
+	fi
+	[ -d "$state/old" ] || return 0
+	rm -rf $admin_keyring "$state/before-recovery" "$state/old"
 	systemctl start muster-ceph-mon
 }
 
@@ -181,7 +184,10 @@ discard_store() {
 # vote. All others must be in the quorum, so that several can leave at the same time.
 evacuate() {
 	mkdir -p "$state"
-	[ -d "$store" ] || [ ! -e "$state/leaving" ] || yes "mon.$name has left the cluster"
+	if [ -e "$state/leaving" ] && [ ! -d "$store" ]; then
+		discard_store
+		yes "mon.$name has left the cluster"
+	fi
 	read_quorum
 	if in_quorum; then
 		absent=$(echo "$quorum" | jq -r '[.monmap.mons[].name] - .quorum_names | join(", ")')
