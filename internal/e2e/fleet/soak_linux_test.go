@@ -255,7 +255,7 @@ func (s *siteSoak) openRollouts() []api.Rollout {
 const selfHealingTime = 5 * time.Minute
 
 // namedCommand matches a message that ends with the command which resolves it.
-var namedCommand = regexp.MustCompile(`run (muster [^;"]+)$`)
+var namedCommand = regexp.MustCompile(`run (muster [^;"]+?)( if it is right)?$`)
 
 // attend does what an operator does: it runs the command of each item that has stayed in the status.
 // It reports whether at most pending updates need attention.
