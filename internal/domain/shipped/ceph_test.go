@@ -112,12 +112,20 @@ func TestCephMonitorFinishesInterruptedDeparture(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.write("muster-a-1/leaving", "")
+	n.stub("timeout", "exit 124")
 	n.stub("rm", "")
 	n.stub("systemctl", "")
-	const want = "rm -rf /etc/ceph/ceph.client.admin.keyring muster-a-1/before-recovery muster-a-1/old\n" +
+	const want = "timeout 17 socat -U TCP4-LISTEN:3300,reuseaddr,fork OPEN:muster-a-1/banner\n" +
+		"rm -rf /etc/ceph/ceph.client.admin.keyring muster-a-1/before-recovery muster-a-1/old\n" +
 		"systemctl start muster-ceph-mon\nmon.a-1 has left the cluster\n"
 	if got := n.run("ceph-mon/mon.sh", "evacuate", "/var/lib/ceph/", ""); got != want {
 		t.Errorf("got %q, want %q", got, want)
+	}
+	// The length of the payload is followed by the supported and the required features, all little-endian.
+	const features = "\x00\x00\x00\x00\x00\x00\x00\x80"
+	const wantBanner = "ceph v2\n\x10\x00" + features + features
+	if got := n.read("muster-a-1/banner"); got != wantBanner {
+		t.Errorf("clients are greeted with %q, want %q", got, wantBanner)
 	}
 }
 

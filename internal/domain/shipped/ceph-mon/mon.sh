@@ -168,6 +168,17 @@ ok_to_stop() {
 	read_as client.admin "mon ok-to-stop: $name" >/dev/null || no "the monitors may have no quorum without mon.$name"
 }
 
+# release_clients frees the OSDs and other clients that are stuck on this monitor, which has stopped for good.
+# Its removal makes all clients reconnect. In Ceph 18.2, one that authenticates here just before the daemon exits
+# calls this address forever, and an OSD then blocks writes. A client chooses again if it is greeted with a
+# banner that requires an unknown feature; see "msgr2 protocol" in Ceph's documentation. It calls at least every 15 seconds.
+release_clients() {
+	features='\0\0\0\0\0\0\0\0200'
+	printf "ceph v2\n\20\0%b%b" "$features" "$features" >"$state/banner"
+	case $(setting address) in *:*) family=6 ;; *) family=4 ;; esac
+	timeout 17 socat -U "TCP$family-LISTEN:3300,reuseaddr,fork" "OPEN:$state/banner" || [ $? = 124 ]
+}
+
 # discard_store stops a monitor that is no longer a member, and deletes its keys. The renamed store
 # is deleted last, so that a later call finishes an interrupted one.
 discard_store() {
@@ -176,6 +187,7 @@ discard_store() {
 		mv "$store" "$state/old"
 	fi
 	[ -d "$state/old" ] || return 0
+	release_clients
 	rm -rf $admin_keyring "$state/before-recovery" "$state/old"
 	systemctl start muster-ceph-mon
 }
