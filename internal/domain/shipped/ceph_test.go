@@ -112,14 +112,20 @@ func TestCephMonitorFinishesInterruptedDeparture(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.write("muster-a-1/leaving", "")
-	n.stub("timeout", "exit 124")
 	n.stub("rm", "")
 	n.stub("systemctl", "")
-	const want = "timeout 17 socat -U TCP4-LISTEN:3300,reuseaddr,fork OPEN:muster-a-1/banner\n" +
-		"rm -rf /etc/ceph/ceph.client.admin.keyring muster-a-1/before-recovery muster-a-1/old\n" +
-		"systemctl start muster-ceph-mon\nmon.a-1 has left the cluster\n"
-	if got := n.run("ceph-mon/mon.sh", "evacuate", "/var/lib/ceph/", ""); got != want {
-		t.Errorf("got %q, want %q", got, want)
+	const calls = "rm -rf /etc/ceph/ceph.client.admin.keyring muster-a-1/before-recovery\n" +
+		"timeout 17 socat -U TCP4-LISTEN:3300,reuseaddr,fork OPEN:muster-a-1/banner\n" +
+		"rm -rf muster-a-1/old\nsystemctl start muster-ceph-mon\n"
+	const left = "mon.a-1 has left the cluster\n"
+	for listener, want := range map[string]string{
+		"exit 124": calls + left,
+		"exit 1":   calls + "cannot listen on port 3300, so restart any OSD that has lost its monitor\n" + left,
+	} {
+		n.stub("timeout", listener)
+		if got := n.run("ceph-mon/mon.sh", "evacuate", "/var/lib/ceph/", ""); got != want {
+			t.Errorf("if the listener ends with %q: got %q, want %q", listener, got, want)
+		}
 	}
 	// The length of the payload is followed by the supported and the required features, all little-endian.
 	const features = "\x00\x00\x00\x00\x00\x00\x00\x80"

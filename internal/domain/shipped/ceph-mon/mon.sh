@@ -187,8 +187,9 @@ discard_store() {
 		mv "$store" "$state/old"
 	fi
 	[ -d "$state/old" ] || return 0
-	release_clients
-	rm -rf $admin_keyring "$state/before-recovery" "$state/old"
+	rm -rf $admin_keyring "$state/before-recovery"
+	release_clients || echo "cannot listen on port 3300, so restart any OSD that has lost its monitor" >&2
+	rm -rf "$state/old"
 	systemctl start muster-ceph-mon
 }
 
