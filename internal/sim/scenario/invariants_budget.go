@@ -44,6 +44,8 @@ type removal struct {
 	decided bool // the target has no placement left on the node
 	exempt  bool // the node does not use the budget: it was disconnected, or quiesced outside the budget
 	stopped bool // the node is out of service
+
+	ended []string // the placements that the target has ended on the node
 }
 
 // injectFault calls the function change, which does something to the machine that muster did not choose. It
@@ -118,7 +120,13 @@ func (b *invariants) recordDecisions(w *simulation, target *api.Blueprint, n *ap
 		m.removal = nil
 	}
 	if r := m.removal; r != nil && n.State != api.NodeQuiesced {
-		r.decided = !slices.ContainsFunc(n.Placements, func(pl api.BlueprintPlacement) bool { return pl.Declared() || pl.IsSuspended() })
+		r.ended = nil
+		for _, pl := range n.Placements {
+			if !pl.Declared() && !pl.IsSuspended() {
+				r.ended = append(r.ended, pl.ID)
+			}
+		}
+		r.decided = len(r.ended) == len(n.Placements)
 		if r.decided && !m.isConnected() {
 			r.exempt = true
 		}
@@ -263,8 +271,8 @@ func (m *machine) isLeaving() bool { return m.removal != nil && m.removal.decide
 // isEndedForRemoval reports whether the planner has decided to end the process, because its machine is
 // being removed. It ends replicas before the machine's other placements.
 func (p *process) isEndedForRemoval() bool {
-	_, isDecided := p.m.decisions[p.placement]
-	return p.m.isLeaving() || p.m.removal != nil && isDecided
+	r := p.m.removal
+	return r != nil && (r.decided || slices.Contains(r.ended, p.placement))
 }
 
 // checkCanary fails if a version that cannot pass verification runs on more placements
