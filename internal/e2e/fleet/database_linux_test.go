@@ -247,6 +247,7 @@ func TestPlacedDatabase(t *testing.T) {
 		{"client certificate", false, f.testClientCertificate},
 		{"absence within the limit", true, func() { f.testAbsence(10, false) }},
 		{"absence beyond the limit", true, func() { f.testAbsence(25, true) }},
+		{"invalid slot in use", true, f.testInvalidSlot},
 		{"drain of the primary", true, f.testPrimaryDrain},
 	})
 }
@@ -370,10 +371,7 @@ func (f *databaseFleet) testAbsence(files int, wantCopy bool) {
 	h.sh("cd /var/lib/postgresql/*/global; touch marker")
 	absent.drain()
 	siteHost{primary, f.guide}.await(fmt.Sprintf("! patronictl -c /etc/patroni/config.yml list | grep -F ' %s '", absent.address))
-	for range files {
-		f.query(primary, "select pg_logical_emit_message(false, 'filler', 'x'); select pg_switch_wal()")
-	}
-	f.query(primary, "checkpoint")
+	f.fillWAL(primary, files)
 	if !wantCopy {
 		f.awaitWarning("postgres", "SLOT_BEHIND", true)
 	}
@@ -386,10 +384,43 @@ func (f *databaseFleet) testAbsence(files int, wantCopy bool) {
 	if _, err := h.try("test -e " + marker); (err != nil) != wantCopy {
 		f.Errorf("the standby was copied afresh: %v, want %v", err != nil, wantCopy)
 	}
+	f.awaitSlots(primary)
+	f.awaitWarning("postgres", "SLOT_BEHIND", false)
+}
+
+// A quick copy can end between two repairs on the primary. The standby then streams through a slot that keeps no WAL.
+func (f *databaseFleet) testInvalidSlot() {
+	primary, _, standby := f.awaitRoles()
+	primary.mustExec("systemctl", "kill", "--signal=STOP", "--kill-whom=main", "postgres-repair")
+	// The standby stays a member, so Patroni leaves its slot alone. Only the startup process starts a WAL receiver.
+	h := siteHost{standby, f.guide}
+	pid := f.query(standby, "select pid from pg_stat_activity where backend_type = 'startup'")
+	h.sh("cd /var/lib/postgresql/*/global; touch marker; kill -STOP " + pid)
+	h.sh("kill " + f.query(standby, "select pid from pg_stat_wal_receiver"))
+	f.fillWAL(primary, 25)
+	h.sh("kill -CONT " + pid)
+	h.await("! test -e /var/lib/postgresql/*/global/marker")
+	f.waitUntil("the new copy streams through the invalid slot", func() bool {
+		return f.query(primary, "select state from pg_replication_slots join pg_stat_replication on pid = active_pid"+
+			" where invalidation_reason is not null") == "streaming"
+	})
+	primary.mustExec("systemctl", "kill", "--signal=CONT", "--kill-whom=main", "postgres-repair")
+	f.awaitSlots(primary)
+}
+
+// fillWAL fills WAL files of 16 MB, and lets the primary remove those that it need not keep.
+func (f *databaseFleet) fillWAL(primary *realMachine, files int) {
+	for range files {
+		f.query(primary, "select pg_logical_emit_message(false, 'filler', 'x'); select pg_switch_wal()")
+	}
+	f.query(primary, "checkpoint")
+}
+
+func (f *databaseFleet) awaitSlots(primary *realMachine) {
+	f.Helper()
 	f.waitUntil("both slots keep WAL", func() bool {
 		return f.query(primary, "select count(*) from pg_replication_slots where active and wal_status = 'reserved'") == "2"
 	})
-	f.awaitWarning("postgres", "SLOT_BEHIND", false)
 }
 
 func (f *databaseFleet) testPrimaryDrain() {

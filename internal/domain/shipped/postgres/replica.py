@@ -131,12 +131,20 @@ def warnings():
         print("warning WRAPAROUND half of the transaction IDs are used up; end old transactions, and run VACUUM")
 
 
-def drop_lost_slots(cluster):
-    """A lost slot never keeps WAL again. Patroni replaces it by itself only while its member is absent."""
+def replace_invalid_slots(cluster):
+    """An invalid slot never keeps WAL again. Patroni replaces it by itself only while its member is absent."""
     present = {re.sub(r"[-.]", "_", m["name"].lower())[:63] for m in cluster["members"]}
-    for slot in present.intersection(sql("SELECT slot_name FROM pg_replication_slots WHERE wal_status = 'lost'")):
-        sql(f"SELECT pg_terminate_backend(active_pid, 2000) FROM pg_replication_slots WHERE slot_name = '{slot}';"
-            f"SELECT pg_drop_replication_slot('{slot}')")
+    # A standby can still stream through such a slot, whose wal_status is then not "lost".
+    for slot in present.intersection(sql("SELECT slot_name FROM pg_replication_slots WHERE invalidation_reason IS NOT NULL")):
+        # It reconnects within milliseconds, and would take the slot again while pg_terminate_backend waits.
+        sql(f"""SET statement_timeout = '5s';
+            DO $$ BEGIN
+                WHILE (SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = '{slot}') LOOP
+                    PERFORM pg_sleep(0.001);
+                END LOOP;
+                PERFORM pg_drop_replication_slot('{slot}');
+                PERFORM pg_create_physical_replication_slot('{slot}', true);
+            END $$""")
 
 
 def release_former_slots():
@@ -169,7 +177,7 @@ def repair():
         position = None
         try:
             cluster, config = get("/cluster"), read_config()
-            drop_lost_slots(cluster)
+            replace_invalid_slots(cluster)
             primary = find(cluster, "leader")
             if primary and primary["name"] == config["name"]:
                 release_former_slots()
