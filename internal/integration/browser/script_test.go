@@ -1,7 +1,9 @@
 package browser_test
 
 import (
+	"bytes"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/http/httputil"
@@ -45,11 +47,15 @@ func newRelay(t *testing.T, origin string) *relay {
 	}
 	r := &relay{address: testbed.Address()}
 	r.handler = http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
-		if r.failing.Load() {
-			proxy.ErrorHandler(w, req, nil)
-		} else {
-			proxy.ServeHTTP(w, req)
+		// The server closes the request's body when the response begins. A proxy that is still looking for
+		// the end of that body would get an error, and cut off a streamed response. So it gets a copy.
+		body, err := io.ReadAll(req.Body)
+		if err != nil || r.failing.Load() {
+			proxy.ErrorHandler(w, req, err)
+			return
 		}
+		req.Body = io.NopCloser(bytes.NewReader(body))
+		proxy.ServeHTTP(w, req)
 	})
 	r.start(t)
 	t.Cleanup(r.stop)
