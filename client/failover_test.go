@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 type testReplica struct {
@@ -23,9 +24,14 @@ type testReplica struct {
 	requests atomic.Int32
 }
 
+// newTestReplica starts a server whose port stays reserved after Close. All httptest servers have the same
+// certificate, so a client would take another test's server on that port for the closed replica.
 func newTestReplica(t *testing.T, h http.HandlerFunc) *testReplica {
 	r := new(testReplica)
-	r.Server = httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) { r.requests.Add(1); h(w, q) }))
+	r.Server = httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) { r.requests.Add(1); h(w, q) }))
+	r.Listener.Close()
+	r.Listener = testbed.Listen(t)
+	r.StartTLS()
 	t.Cleanup(r.Close)
 	return r
 }
