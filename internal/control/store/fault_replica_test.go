@@ -191,15 +191,23 @@ func TestPausedServerIsAbandoned(t *testing.T) {
 			go func() { io.Copy(pausableWriter{up, &paused, polled}, c); up.Close() }()
 		}
 	}()
+	// The second server is cut off until the first is paused. Otherwise one slow attempt to connect would
+	// move the store to the second server too early, and the monitor's query would never pass the first.
+	second := &cuttableProxy{to: direct.Host, cut: true, conns: map[net.Conn]bool{}}
+	secondListener := testbed.Listen(t)
+	defer secondListener.Close()
+	go second.serve(secondListener)
 	both := *direct
-	both.Host = l.Addr().String() + "," + direct.Host
-	s := NewFixture(t, both.String()+"&connect_timeout=2")
+	both.Host = l.Addr().String() + "," + secondListener.Addr().String()
+	s := NewFixture(t, both.String())
 	<-polled
 
 	ctx, cancel := context.WithTimeout(t.Context(), 2*faultLimit)
 	defer cancel()
 	err = s.Snapshot(ctx, "reading", func(r *db.ReadTx) error {
-		paused.Store(true)
+		if wasPaused := paused.Swap(true); !wasPaused {
+			second.setCut(false)
+		}
 		_, err := r.Get(db.HeadSeqQuery, nil, new(int64))
 		return err
 	})
