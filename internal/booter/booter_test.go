@@ -207,6 +207,13 @@ func TestControlPlaneOutage(t *testing.T) {
 // TestFeedOverridesCacheAtStartup checks that changes made while the booter was down
 // override its cache, and that requests are answered once it has caught up.
 func TestFeedOverridesCacheAtStartup(t *testing.T) {
+	testbed.WaitFor(t, "a booter to catch up within catchUpTimeout", func() bool { return restartWithStaleCache(t) })
+}
+
+// restartWithStaleCache fails the test if a restarted booter serves a machine that was decommissioned while
+// it was down. After catchUpTimeout the booter rightly serves from its cache, so if the test has stalled
+// for that long, a reply proves nothing and the result is false.
+func restartWithStaleCache(t *testing.T) (isConclusive bool) {
 	p := newFakePlane()
 	ref := p.addImage("node-1", "the kernel", "the initrd")
 	p.do(func() { p.policy.Networks = adminNetwork() })
@@ -223,20 +230,26 @@ func TestFeedOverridesCacheAtStartup(t *testing.T) {
 	hold := make(chan struct{})
 	release := sync.OnceFunc(func() { close(hold) })
 	p.do(func() { p.hold = hold })
+	defer release() // shutdown waits for the feed
+	began := time.Now()
 	b, _ = run(t, cfg)
-	t.Cleanup(release) // runs before the booter stops, because shutdown waits for the feed
 	f, other := newFirmware(t, b, mac(1), 7), newFirmware(t, b, mac(2), 7)
+	isIgnored := func(when string) bool {
+		a := f.ask(f.message(dhcp.Discover), 50*time.Millisecond)
+		if a != nil && time.Since(began) < catchUpTimeout {
+			t.Fatalf("a decommissioned machine is served %s: %+v", when, a)
+		}
+		return a == nil
+	}
 	for range 6 { // retry like firmware, long enough for the cache to load
-		if a := f.ask(f.message(dhcp.Discover), 50*time.Millisecond); a != nil {
-			t.Fatalf("a decommissioned machine is served from the cache: %+v", a)
+		if !isIgnored("from the cache") {
+			return false
 		}
 	}
 	p.do(func() { p.hold = nil })
 	release()
 	other.lease()
-	if a := f.ask(f.message(dhcp.Discover), 50*time.Millisecond); a != nil {
-		t.Errorf("a decommissioned machine is served: %+v", a)
-	}
+	return isIgnored("after the feed has responded")
 }
 
 // TestDamagedCache checks that the booter starts with an unreadable cache.
