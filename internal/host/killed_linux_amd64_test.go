@@ -11,6 +11,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"muster.internal/api/resource"
 	"muster.internal/internal/credential"
@@ -186,10 +187,12 @@ func TestConfirmWithControlPlane(t *testing.T) {
 				return err == nil && d.Link != nil && d.Link.CurrentGeneration == 1
 			})
 			g.set(true)
-			p.declare(b, id, "confirm: 6s\n"+strings.ReplaceAll(oneFile, "GENERATION", "two"))
+			// The first process must not revert, however late it is killed.
+			p.declare(b, id, "confirm: 1h\n"+strings.ReplaceAll(oneFile, "GENERATION", "two"))
 			k.waitFor(t, "the second is applied", func() bool { return b.motd() == "two\n" })
 			k.waitFor(t, "it tries to reach the control plane", func() bool { return strings.Contains(k.out.String(), "request to the control plane failed") })
 			k.kill()
+			b.shortenConfirmation(6 * time.Second)
 			g.set(!c.reached)
 			if c.reboot {
 				k = b.startRebooted("run")

@@ -60,6 +60,7 @@ type linkPlane struct {
 	from          []string // path and remote address of each request
 	quorumVersion string   // of the assignment, which has no instruction
 	onOwned       func()   // called when the mirror is requested
+	onRefusal     func()   // called before a request is refused
 }
 
 func newLinkPlane(t *testing.T) *linkPlane {
@@ -127,6 +128,9 @@ func (p *linkPlane) serve(w http.ResponseWriter, r *http.Request) {
 		refuse = api.Problemf(api.CodeUnauthenticated, "a certificate is needed, not a %s", who)
 	}
 	if refuse != nil {
+		if p.onRefusal != nil {
+			p.onRefusal()
+		}
 		w.Header().Set("Content-Type", "application/problem+json")
 		w.WriteHeader(refuse.Status)
 		json.NewEncoder(w).Encode(refuse)

@@ -289,12 +289,20 @@ func TestLinkConfirm(t *testing.T) {
 			addr := p.Listener.Addr().String()
 			p.mu.Lock()
 			p.last = 3 // so that the agent cannot report it
+			// The agent cannot revert while it awaits a response, so this cannot miss the file's new content.
+			wasApplied := false
+			p.onRefusal = func() { wasApplied = wasApplied || b.motd() == "three\n" }
 			p.mu.Unlock()
-			p.declare(b, 3, "confirm: 3s\n"+strings.ReplaceAll(oneFile, "GENERATION", "three"))
-			p.waitUntil("it is applied", func() bool { return b.motd() == "three\n" })
+			confirm := "confirm: 3s\n"
+			if kill {
+				confirm = "confirm: 1h\n" // the first process must not revert, however late it is stopped
+			}
+			p.declare(b, 3, confirm+strings.ReplaceAll(oneFile, "GENERATION", "three"))
+			p.waitUntil("it is applied", func() bool { return wasApplied })
 			p.Close()
 			if kill {
 				r.stop()
+				b.shortenConfirmation(3 * time.Second)
 				r = b.start(p)
 			}
 			p.waitUntil("the declaration is reverted", func() bool { return b.motd() == "two\n" })
@@ -308,6 +316,28 @@ func TestLinkConfirm(t *testing.T) {
 				t.Errorf("output: %s", text)
 			}
 		})
+	}
+}
+
+// shortenConfirmation changes how long after its apply the saved declaration must be confirmed. The agent
+// must not be running.
+func (b *testHost) shortenConfirmation(within time.Duration) {
+	b.t.Helper()
+	s, err := openStore(b.state)
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	defer s.close()
+	h, err := s.loadState()
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	if h.PendingConfirm == nil || h.PendingConfirm.Within != h.Declaration.ConfirmTimeout() {
+		b.t.Fatalf("the saved declaration does not await confirmation for the declared time: %+v", h.PendingConfirm)
+	}
+	h.PendingConfirm.Within = within
+	if err := s.dir.Save(stateRecord, h); err != nil {
+		b.t.Fatal(err)
 	}
 }
 
