@@ -46,7 +46,7 @@ type linkPlane struct {
 
 	declaration   *resource.Declaration
 	peers         shared.Log
-	orders        []api.CommandKind
+	orders        []api.CommandKind // repeated until carried out, because the agent may interrupt a poll
 	refusal       *api.Problem
 	last          int64 // the agent is cut off once this generation is delivered
 	reports       []resource.Report
@@ -142,8 +142,13 @@ func (p *linkPlane) serve(w http.ResponseWriter, r *http.Request) {
 	case "POST /v1/link/next":
 		json.NewEncoder(w).Encode(p.next(decodeBody[api.LinkPoll](r)))
 	case "POST /v1/link/report":
-		p.reports = append(p.reports, decodeBody[resource.Report](r))
+		report := decodeBody[resource.Report](r)
+		p.reports = append(p.reports, report)
+		if report.Trigger == resource.TriggerRequested || report.Trigger == resource.TriggerRetire {
+			p.orders = nil
+		}
 	case "POST /v1/link/key":
+		p.orders = nil
 		json.NewEncoder(w).Encode(api.LinkKey{APIKey: "mus_planted_next"})
 	case "PUT /v1/link/owned":
 		p.owned = decodeBody[ownedList](r).Owned
@@ -234,7 +239,6 @@ func (p *linkPlane) next(q api.LinkPoll) api.LinkResponse {
 	}
 	p.polls = append(p.polls, q)
 	a := api.LinkResponse{NextSeconds: 1, Commands: p.orders, Quorum: q.Quorum != p.quorumVersion}
-	p.orders = nil
 	if u, needed := p.peers.Update(resource.SharedPeers, q.Shared.Peers.SharedVersion); needed {
 		a.Shared = append(a.Shared, u)
 	}
