@@ -48,6 +48,7 @@ type linkPlane struct {
 	peers         shared.Log
 	orders        []api.CommandKind // repeated until carried out, because the agent may interrupt a poll
 	refusal       *api.Problem
+	failsNextPoll bool
 	last          int64 // the agent is cut off once this generation is delivered
 	reports       []resource.Report
 	owned         []resource.Owned
@@ -124,6 +125,10 @@ func (p *linkPlane) serve(w http.ResponseWriter, r *http.Request) {
 	p.from = append(p.from, strings.TrimPrefix(r.URL.Path, "/v1/")+" from "+r.RemoteAddr)
 	p.requests = append(p.requests, strings.TrimPrefix(r.URL.Path, "/v1/")+" by "+who)
 	refuse := p.refusal
+	if p.failsNextPoll && r.URL.Path == "/v1/link/next" {
+		p.failsNextPoll = false
+		refuse = api.Problemf(api.CodeUnavailable, "not now")
+	}
 	if refuse == nil && (who == "nobody" || who == "stranger" || who != "certificate" && strings.HasPrefix(r.URL.Path, "/v1/link/") && r.URL.Path != "/v1/link/certificate") {
 		refuse = api.Problemf(api.CodeUnauthenticated, "a certificate is needed, not a %s", who)
 	}

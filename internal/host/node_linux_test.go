@@ -550,22 +550,17 @@ func TestLinkMissed(t *testing.T) {
 	t.Parallel()
 	p, b := newLinkPlane(t), newTestHost(t)
 	b.start(p)
-	var polls, asked int
-	p.waitUntil("it has asked twice", func() bool {
-		if polls, asked = len(p.polls), len(p.requests); polls >= 2 {
-			p.refusal = api.Problemf(api.CodeUnavailable, "not now")
-		}
-		return polls >= 2
+	var polls int
+	// That need not be the second poll, because a check of the disks may interrupt the first.
+	p.waitUntil("a poll says that nothing was missed", func() bool {
+		polls = len(p.polls)
+		p.failsNextPoll = polls > 0 && !p.polls[polls-1].Missed
+		return p.failsNextPoll
 	})
-	p.waitUntil("a poll has failed and been retried", func() bool {
-		if len(p.requests) > asked {
-			p.refusal = nil
-		}
-		return len(p.polls) > polls
-	})
+	p.waitUntil("a poll has failed and been retried", func() bool { return len(p.polls) > polls })
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.polls[0].Missed || p.polls[1].Missed || !p.polls[polls].Missed {
+	if !p.polls[0].Missed || !p.polls[polls].Missed {
 		t.Errorf("%+v", p.polls)
 	}
 }
