@@ -31,7 +31,7 @@ type fakePlane struct {
 	mu         sync.Mutex
 	changed    chan struct{}
 	down       bool
-	hold       chan struct{} // if set, Feed blocks until it is closed
+	hold       chan struct{} // if set, the calls that return records block until it is closed
 	seq        int64
 	records    map[string]api.BootRecord
 	policy     api.BootPolicy
@@ -90,13 +90,17 @@ func (p *fakePlane) addImage(name, kernel, initrd string, arches ...string) *api
 	return &api.ImageRef{Name: name, Digest: i.Digest}
 }
 
-func (p *fakePlane) Feed(ctx context.Context, booter string, after int64, wait time.Duration) (api.BooterFeed, error) {
+func (p *fakePlane) waitWhileHeld() {
 	p.mu.Lock()
 	hold := p.hold
 	p.mu.Unlock()
 	if hold != nil {
 		<-hold
 	}
+}
+
+func (p *fakePlane) Feed(ctx context.Context, booter string, after int64, wait time.Duration) (api.BooterFeed, error) {
+	p.waitWhileHeld()
 	end := time.NewTimer(wait)
 	defer end.Stop()
 	// Pacing: this is the server side of a long poll, whose caller sets the time.
@@ -136,6 +140,7 @@ func (p *fakePlane) checkpoint() string {
 }
 
 func (p *fakePlane) ReportSightings(ctx context.Context, booter string, s []api.Sighting) ([]api.BootRecord, error) {
+	p.waitWhileHeld()
 	p.mu.Lock()
 	p.inFlight++
 	p.most = max(p.most, p.inFlight)
