@@ -33,6 +33,11 @@ func setUpNodes(t *testing.T, s *Fixture, n int) (ids []string) {
 // threeReplicas returns replicas on one database, and nodes that have yet to get a module.
 func threeReplicas(t *testing.T) (all []*Fixture, nodes []string) {
 	t.Parallel()
+	return newReplicas(t)
+}
+
+// newReplicas is threeReplicas for a test that is already parallel.
+func newReplicas(t *testing.T) (all []*Fixture, nodes []string) {
 	url := PostgresURL(t)
 	for i := range 3 {
 		s := NewFixture(t, url)
@@ -169,18 +174,29 @@ func TestReplacedPassPublishesNothing(t *testing.T) {
 }
 
 func TestFailedPassIsTakenOverAtOnce(t *testing.T) {
-	all, nodes := threeReplicas(t)
-	ctx, stop := context.WithCancel(t.Context())
-	defer stop()
-	all[0].InjectFault(func(_ *sql.Conn, point string) error {
-		if point == "committed" { // the target
-			stop()
+	t.Parallel()
+	// A replica tries for only this long to tell the others that its pass has failed. If it was slower,
+	// they rightly wait for TakeoverDelay, so the test starts again.
+	const announceTimeout = time.Second
+	var all []*Fixture
+	var nodes []string
+	testbed.WaitFor(t, "a pass that fails promptly", func() bool {
+		all, nodes = newReplicas(t)
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		var stoppedAt time.Time
+		all[0].InjectFault(func(_ *sql.Conn, point string) error {
+			if point == "committed" && ctx.Err() == nil { // the target
+				stoppedAt = time.Now()
+				stop()
+			}
+			return nil
+		})
+		if err := all[0].Planning.StepForTest(ctx, time.Now()); err == nil {
+			t.Fatal("the pass did not fail")
 		}
-		return nil
+		return time.Since(stoppedAt) < announceTimeout
 	})
-	if err := all[0].Planning.StepForTest(ctx, time.Now()); err == nil {
-		t.Fatal("the pass did not fail")
-	}
 	if err := all[1].Planning.StepForTest(t.Context(), time.Now()); err != nil {
 		t.Fatal(err)
 	}
