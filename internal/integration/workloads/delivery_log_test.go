@@ -101,10 +101,14 @@ func TestLogStreamEnds(t *testing.T) {
 		// Only a stream whose batches are taken renews its lease.
 		old := readers[2]
 		p.Advance(delivery.LogStreamLease / 2)
-		h.MustUpload(p, api.LogUpload{ID: old.Request.ID, Seq: 2})
-		<-old.Batches
+		// The reader may have read the clock before it advanced, so only the second batch is sure to renew
+		// the lease from the new time.
+		for _, seq := range []int64{2, 3} {
+			h.MustUpload(p, api.LogUpload{ID: old.Request.ID, Seq: seq})
+			<-old.Batches
+		}
 		p.Advance(delivery.LogStreamLease / 2)
-		h.MustUpload(p, api.LogUpload{ID: old.Request.ID, Seq: 3})
+		h.MustUpload(p, api.LogUpload{ID: old.Request.ID, Seq: 4})
 		<-old.Batches
 		awaitGone(h, p, readers[3])
 	})
