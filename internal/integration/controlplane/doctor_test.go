@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"encoding/pem"
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -15,15 +16,35 @@ import (
 	"muster.internal/internal/control"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/recovery"
+	"muster.internal/internal/testbed"
 )
+
+// waitForClocksToAgree waits until the check of the servers' clocks passes. The test's clock stands still
+// while PostgreSQL's runs, so each attempt first catches up with real time and measures the difference again.
+func waitForClocksToAgree(p *Server) {
+	p.Helper()
+	testbed.WaitForSuccess(p, "the servers' clocks to agree", func() error {
+		if p.StoreURL != "" {
+			p.Advance(time.Since(p.Clock()))
+			p.OK(p.Control.Replicas.ReportReplica(p.Context()))
+		}
+		for _, c := range MustCall(p, p.Admin.Diagnose).Checks {
+			if c.Name == "server-clocks" && c.Status != api.CheckOK {
+				return errors.New(c.Message)
+			}
+		}
+		return nil
+	})
+}
 
 func TestDoctorFindsDamageInTheDatabase(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		for _, c := range MustCall(p, p.NewKeyClient(api.ScopeReadOnly).Diagnose).Checks {
-			if c.Status != api.CheckOK && c.Name != "backup" && c.Name != "disk-space" {
+			if c.Status != api.CheckOK && c.Name != "backup" && c.Name != "disk-space" && c.Name != "server-clocks" {
 				p.Errorf("a new control plane: %+v", c)
 			}
 		}
+		waitForClocksToAgree(p)
 		// As the last migration, it would make the control plane refuse the request.
 		p.ExecBehindItsBack(`INSERT INTO goose_db_version (id, version_id, is_applied) VALUES (-1, 9999, true)`)
 		p.WantCheck("schema", `^failed: a newer musterd .*9999`)
