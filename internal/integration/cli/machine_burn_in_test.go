@@ -1,6 +1,7 @@
 package cli_test
 
 import (
+	"fmt"
 	"net/http/httptest"
 	"os"
 	"regexp"
@@ -17,14 +18,21 @@ import (
 func TestBurnInHowTo(t *testing.T) {
 	t.Parallel()
 	page := clitest.ReadPage(t, "how-to/burn-in-a-machine.md")
-	f := clitest.Start(t, 9, func(cfg *dev.Config) { cfg.Hardware = dev.Hardware })
+	var events clitest.Buffer
+	f := clitest.Start(t, 9, func(cfg *dev.Config) {
+		cfg.Hardware = dev.Hardware
+		cfg.OnEvent = func(e dev.Event) { fmt.Fprintln(&events, e.Text) }
+	})
 	for _, n := range "123456789" {
 		f.Eventually("machine approve --dry-run SIM0000"+string(n), "dry run")
 	}
 	injection := regexp.MustCompile(`^\$ printf '(.*)' > muster-dev/disk-faults\n`)
 	for _, block := range page.Blocks("console") {
 		if m := injection.FindStringSubmatch(block); m != nil {
-			f.WriteFile("dev/disk-faults", strings.ReplaceAll(m[1], `\n`, "\n"))
+			// The faults must be in place before the short burn-in ends. The simulator reads the file in the
+			// background, and complains about an unknown disk only after it has applied the other lines.
+			f.WriteFile("dev/disk-faults", strings.ReplaceAll(m[1], `\n`, "\n")+"UNKNOWN slow\n")
+			events.WaitFor(t, `no disk has the serial number "UNKNOWN"`)
 			block = block[len(m[0]):]
 		}
 		for _, step := range clitest.ConsoleSteps(testbed.Page{Text: "```console\n" + block + "```\n"}) {
