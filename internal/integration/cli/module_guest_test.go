@@ -1,10 +1,13 @@
 package cli_test
 
 import (
+	"fmt"
+	"io"
 	"strings"
 	"testing"
 
 	"muster.internal/api/module"
+	"muster.internal/internal/cli"
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/testbed"
@@ -34,12 +37,16 @@ func TestVirtualMachinesHowTo(t *testing.T) {
 	for _, step := range clitest.ConsoleSteps(page) {
 		step.Varying = []string{`is copying \(.*`, `52(:[0-9a-f]{2}){5}`, `192\.0\.2\.\d+`}
 		if step.Command == "module console mail-1" {
-			f.Expect(cmdutil.ExitOK, "root\r", step.Command, `(?s)root\r\nA simulated guest has no shell.*mail-1 login: `)
+			typeIntoGuest(f, "mail-1", "root\r", `(?s)root\r\nA simulated guest has no shell.*mail-1 login: `)
+			// musterd ends a session a moment after its client has left, and refuses another until then.
+			f.Eventually("audit ls --kind placement.close_serial_console", "close_serial_console")
 			step.Input = "\x1d"
 		}
 		// A dry run also shows what the planner has yet to do for earlier steps.
 		if step.Command == "status" || strings.HasSuffix(step.Command, "--dry-run") || strings.HasPrefix(step.Command, "module placements") || step.Command == "module moves" {
 			f.Await(step)
+		} else if step.Command == "machine drain web1 --wait" {
+			drainUntilCopyingIsSeen(f, step)
 		} else {
 			f.Type(step)
 		}
@@ -49,6 +56,48 @@ func TestVirtualMachinesHowTo(t *testing.T) {
 		f.Succeed("audit ls --kind placement."+action, action)
 	}
 	f.Succeed("audit ls", `(?s)migration_preparing.*migration_copying.*migration_completed|migration_completed.*migration_copying.*migration_preparing`)
+}
+
+// typeIntoGuest types keys into a guest's console, and waits for output that matches pattern. Only then does
+// it end the input, because after that the command waits for an answer for just two seconds.
+func typeIntoGuest(f *clitest.Fleet, guest, keys, pattern string) {
+	f.T.Helper()
+	keyboard, endInput := io.Pipe()
+	defer endInput.Close()
+	var screen clitest.Buffer
+	e := f.NewEnv("")
+	e.Stdin, e.Stdout, e.Stderr = io.MultiReader(strings.NewReader(keys), keyboard), &screen, &screen
+	exit := make(chan int, 1)
+	go func() { exit <- cli.Run(f.T.Context(), e, []string{"module", "console", guest}) }()
+	screen.WaitFor(f.T, pattern)
+	endInput.Close()
+	if code := <-exit; code != cmdutil.ExitOK {
+		f.T.Fatalf("the console exited with %d:\n%s", code, screen.String())
+	}
+}
+
+// drainUntilCopyingIsSeen runs the step that drains web1. The page shows a progress line that is true for only
+// a few seconds, and the command polls, so it can miss that line. The guest then moves back for another drain.
+func drainUntilCopyingIsSeen(f *clitest.Fleet, step clitest.Step) {
+	f.T.Helper()
+	testbed.WaitForSuccess(f.T, "muster "+step.Command, func() error {
+		var screen clitest.Buffer
+		e := f.NewEnv("")
+		e.Stdout, e.Stderr = &screen, &screen
+		code := cli.Run(f.T.Context(), e, strings.Fields(step.Command+" --timeout "+testbed.Patience.String()))
+		if code != step.Code {
+			f.T.Fatalf("muster %s: exit code %d, want %d\n%s", step.Command, code, step.Code, screen.String())
+		}
+		if !strings.Contains(screen.String(), "is copying (") {
+			f.Succeed("machine uncordon web1" + clitest.Wait)
+			f.Succeed("module move mail-1" + clitest.Wait)
+			return fmt.Errorf("no line shows the copying:\n%s", screen.String())
+		}
+		if err := step.Compare(screen.String()); err != nil {
+			f.T.Errorf("muster %s: %v", step.Command, err)
+		}
+		return nil
+	})
 }
 
 func TestFailedMigration(t *testing.T) {
