@@ -376,8 +376,10 @@ func TestRewrittenAuditLogFailsVerification(t *testing.T) {
 }
 
 // The database is replaced by an older one under a running musterd, whose caches know better.
+//
+// The test is not parallel, because musterd listens on the same port again when it restarts. A process that
+// another test has forked holds a copy of the old listener until it calls exec, and so keeps the port busy.
 func TestFailoverToLaggingReplica(t *testing.T) {
-	t.Parallel()
 	p := NewServer(t, NewPostgresURL(t))
 	p.AddBootImage()
 	h, key := p.NewAgent(1), createKey(p)
