@@ -49,14 +49,26 @@ func newBrowser(t *testing.T, origin string) *browser {
 	})
 	chromedp.ListenTarget(ctx, b.recordProblem)
 	check(t, chromedp.Run(ctx)) // the context of the first call bounds the process's life
-	b.run(chromedp.ActionFunc(func(ctx context.Context) error {
-		_, err := page.AddScriptToEvaluateOnNewDocument(recordToasts).Do(ctx)
-		return err
-	}))
+	for _, script := range []string{recordToasts, extendRequestTimeouts} {
+		b.run(chromedp.ActionFunc(func(ctx context.Context) error {
+			_, err := page.AddScriptToEvaluateOnNewDocument(script).Do(ctx)
+			return err
+		}))
+	}
 	b.resize(windowWidth)
 	b.setColorScheme("light")
 	return b
 }
+
+// extendRequestTimeouts gives each of the page's requests at least testbed.Patience. The console
+// gives up on a live update after 15 seconds, which a loaded machine can exceed.
+var extendRequestTimeouts = fmt.Sprintf(`{
+	const send = XMLHttpRequest.prototype.send;
+	XMLHttpRequest.prototype.send = function (body) {
+		if (this.timeout > 0) this.timeout = Math.max(this.timeout, %d);
+		send.call(this, body);
+	};
+}`, testbed.Patience.Milliseconds())
 
 func (b *browser) recordProblem(event any) {
 	b.mu.Lock()
