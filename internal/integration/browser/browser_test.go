@@ -40,7 +40,8 @@ func newBrowser(t *testing.T, origin string) *browser {
 		chromedp.Flag("disable-smooth-scrolling", true), chromedp.Flag("disable-lcd-text", true), chromedp.WSURLReadTimeout(testbed.Patience))
 	ctx, stopProcess := chromedp.NewExecAllocator(context.Background(), options...)
 	// chromedp reports every event that is newer than its protocol definitions.
-	ctx, closeTab := chromedp.NewContext(ctx, chromedp.WithErrorf(func(string, ...any) {}))
+	ctx, closeTab := chromedp.NewContext(ctx, chromedp.WithErrorf(func(string, ...any) {}),
+		chromedp.WithBrowserOption(chromedp.WithDialTimeout(testbed.Patience)))
 	b := &browser{t: t, ctx: ctx, origin: origin}
 	t.Cleanup(func() {
 		b.checkProblems()
