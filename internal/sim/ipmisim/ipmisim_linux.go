@@ -4,6 +4,7 @@ package ipmisim
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -50,21 +51,7 @@ func Start(t testing.TB, c Config) *BMC {
 	if c.SerialPort == "" {
 		c.SerialPort = serve(t, echoUpperCase)
 	}
-	// testbed.Port reserves a port only for TCP. Another process may use it for UDP, so try several
-	// ports.
-	for range 5 {
-		if b := startAt(t, c, testbed.Port()); b != nil {
-			return b
-		}
-	}
-	t.Fatal("ipmi_sim keeps exiting")
-	return nil
-}
-
-// startAt starts ipmi_sim on a UDP port and waits until it answers. It returns nil if ipmi_sim exits
-// instead, as it does when the port is in use.
-func startAt(t testing.TB, c Config, port int) *BMC {
-	t.Helper()
+	port := reservePort(t)
 	program, dir := testbed.Program(t, "ipmi_sim"), t.TempDir()
 	b := &BMC{Address: fmt.Sprintf("127.0.0.1:%d", port), machine: c.Machine, boot: "none", dir: dir}
 	guid := strings.ReplaceAll(api.SwapUUID(c.UUID), "-", "")
@@ -122,13 +109,41 @@ mc_enable 0x20
 	for !answersPing(b.Address) {
 		select {
 		case <-exited:
-			return nil
+			t.Fatal("ipmi_sim has exited")
 		case <-deadline:
 			t.Fatal("ipmi_sim does not answer")
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
 	return b
+}
+
+// reservePort reserves a UDP port on loopback until the test ends. Otherwise another test's BMC could
+// take the port first, and answer in place of ipmi_sim.
+//
+// The reservation is a connected socket, which receives nothing that is meant for the BMC. ipmi_sim can
+// bind to the same port because both set SO_REUSEADDR (socket(7)). The option is set only after the port
+// has been chosen, so that the kernel chooses one that no other socket has.
+func reservePort(t testing.TB) int {
+	t.Helper()
+	discard := &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 9}
+	conn, err := net.DialUDP("udp4", nil, discard)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.Close() })
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var optionErr error
+	err = raw.Control(func(fd uintptr) {
+		optionErr = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1)
+	})
+	if err := errors.Join(err, optionErr); err != nil {
+		t.Fatal(err)
+	}
+	return conn.LocalAddr().(*net.UDPAddr).Port
 }
 
 // answersPing reports whether a BMC at address answers an ASF presence ping.
@@ -140,11 +155,8 @@ func answersPing(address string) bool {
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(time.Second))
 	conn.Write([]byte("\x06\x00\xff\x06\x00\x00\x11\xbe\x80\x00\x00\x00"))
-	// If nothing listens yet, conn itself may have been given the BMC's port. It then receives its
-	// own ping, which is shorter than a pong.
-	const pongSize = 28
-	n, _ := conn.Read(make([]byte, 64))
-	return n >= pongSize
+	_, err = conn.Read(make([]byte, 64))
+	return err == nil
 }
 
 const (
