@@ -131,7 +131,7 @@ var floods = []flood{
 		key, clients := s.newBooter().Enroll, s.webClients(2, nil)
 		return func(i int) {
 			id, sysinfo := newMachine(5_200_000)
-			body, _ := json.Marshal(api.Announcement{ServerUUID: id, MAC: fmt.Sprintf("52:54:00:00:%02x:%02x", i>>8&255, i&255), Session: strings.Repeat("a", 32), Source: "10.0.0.9", Sysinfo: sysinfo})
+			body, _ := json.Marshal(api.Announcement{ServerUUID: id, MAC: fmt.Sprintf("52:54:00:ff:%02x:%02x", i>>8&255, i&255), Session: strings.Repeat("a", 32), Source: "10.0.0.9", Sysinfo: sysinfo})
 			s.poster(clients, key, "POST /v1/booter/announce", body)(i)
 		}
 	}},
