@@ -2,6 +2,7 @@ package module_test
 
 import (
 	"encoding/json"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -266,10 +267,12 @@ func TestFillUnits(t *testing.T) {
 func FuzzParse(f *testing.F) {
 	f.Add([]byte(expandRef))
 	f.Add([]byte(`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/{{ node.id }}","template":"{{ \"{{\" }}"}}]}`))
+	f.Add([]byte("{"))
+	source := regexp.MustCompile(`^fuzz(:\d+)?: `) // a syntax error also gives the line
 	f.Fuzz(func(t *testing.T, text []byte) {
 		m, err := module.Parse("fuzz", text)
 		if err != nil {
-			if !strings.HasPrefix(err.Error(), "fuzz: ") {
+			if !source.MatchString(err.Error()) {
 				t.Errorf("error does not name the source: %v", err)
 			}
 			return
