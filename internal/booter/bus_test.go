@@ -14,6 +14,7 @@ import (
 	amqp091 "github.com/rabbitmq/amqp091-go"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/testbed"
 )
@@ -329,11 +330,13 @@ func FuzzBusMessages(f *testing.F) {
 	f.Add("ur.execute-reply."+uuidA+".1", []byte(`{"exit_status":"x","stdout":"[]"}`))
 	f.Add("ur.startup."+uuidA, []byte(`{"UUID":"`+uuidA+`","Muster":null}`))
 	f.Add("ur.startup."+uuidA, []byte(`{"UUID":"`+uuidA+`","x":1e999}`))
+	f.Add("ur.startup."+uuidA, []byte(`{"UUID":"`+uuidA+"\",\"x\":\"\x01\"}"))
 	f.Fuzz(func(t *testing.T, key string, body []byte) {
 		_, err := parseSysinfo(uuidA, body)
 		if err == nil {
 			var m map[string]json.RawMessage
 			var uuid string
+			body = inventory.EscapeControls(body) // firmware strings may contain raw control characters
 			if json.Unmarshal(body, &m) != nil || json.Unmarshal(m["UUID"], &uuid) != nil || !strings.EqualFold(strings.TrimSpace(uuid), uuidA) {
 				t.Fatalf("accepted %s", body)
 			}
