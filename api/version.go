@@ -54,7 +54,7 @@ var Build = "unknown"
 
 // Capability is a program's feature level. Peers compare it instead of version strings. Raise it
 // when the control plane has to know whether an agent has a new feature.
-const Capability = 14
+const Capability = 15
 
 // MinCapability is the lowest Capability of an agent that the control plane serves.
 const MinCapability = 14
