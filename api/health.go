@@ -1,6 +1,10 @@
 package api
 
-import "muster.internal/api/resource"
+import (
+	"time"
+
+	"muster.internal/api/resource"
+)
 
 // HealthStatus summarizes the health of a placement.
 type HealthStatus string
@@ -75,6 +79,8 @@ type NodeStatus struct {
 	// the first resource that the agent cannot remove or stop.
 	Unenforced resource.Ref `json:"unenforced,omitempty"`
 	Unreleased resource.Ref `json:"unreleased,omitempty"`
+	// Jobs lists the slow changes that the agent is making, at most MaxNodeJobs.
+	Jobs []Job `json:"jobs,omitempty"`
 	// Withheld is the first user account that has less access than the declaration in effect gives
 	// it. The agent withholds that access because a later change has revoked it.
 	Withheld resource.Ref `json:"withheld,omitempty"`
@@ -84,6 +90,16 @@ type NodeStatus struct {
 	PoolNeedsAttention bool `json:"pool_needs_attention,omitempty"`
 	// AgentRollback is set if an update of the agent failed, and the previous version runs instead.
 	AgentRollback *resource.AgentRollback `json:"agent_rollback,omitempty"`
+}
+
+// MaxNodeJobs limits NodeStatus.Jobs, because the node decides how many it reports.
+const MaxNodeJobs = 10
+
+// A Job is slow work of an agent on one resource, such as a download or the start of a service.
+type Job struct {
+	Ref   resource.Ref `json:"ref"`
+	Text  string       `json:"text"`  // what the agent is doing, and since when
+	Since time.Time    `json:"since"` // by the node's clock
 }
 
 // A HealthGap is the reason why a node's last health report cannot be relied on.

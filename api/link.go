@@ -208,8 +208,7 @@ type LinkKey struct {
 	APIKey string `json:"api_key"`
 }
 
-// LinkBusyInterval is how often an agent polls with Busy set while it is applying a
-// declaration that takes long.
+// LinkBusyInterval is how often an agent polls with Busy set while its main loop is occupied.
 const LinkBusyInterval = 30 * time.Second
 
 // MaxLinkWait is the longest time that LinkNext blocks.

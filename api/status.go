@@ -94,6 +94,8 @@ type FleetStatus struct {
 
 	Installs     []InstallStatus `json:"installs"` // running setups, oldest first
 	InstallTotal int             `json:"install_total"`
+	Jobs         []NodeJob       `json:"jobs,omitempty"` // the agents' slow changes, oldest first
+	JobTotal     int             `json:"job_total,omitempty"`
 	// Rollouts lists the rollouts that have not ended, newest first, without their lists of
 	// nodes. RolloutTotals counts them by RolloutState.
 	Rollouts      []Rollout      `json:"rollouts"`
@@ -117,6 +119,13 @@ type InstallStatus struct {
 	Step        string    `json:"step,omitempty"`
 	StepText    string    `json:"step_text,omitempty"`
 	Percent     int       `json:"percent"`
+}
+
+// A NodeJob is a Job, and the machine on which it runs.
+type NodeJob struct {
+	Machine string `json:"machine"` // MachineView.ID
+	Name    string `json:"name"`
+	Job
 }
 
 // An AttentionItem is a problem or a decision that needs a person.
@@ -255,6 +264,7 @@ const (
 	AttentionDataLeftBehind     AttentionKind = "data_left_behind"
 	AttentionHardwareDiffers    AttentionKind = "hardware_differs"
 	AttentionGuestStopped       AttentionKind = "guest_stopped"
+	AttentionJobSlow            AttentionKind = "job_slow"
 	AttentionForgetPending      AttentionKind = "forget_pending"
 )
 
@@ -278,7 +288,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionLabelsLost, AttentionSecurityUpdates, AttentionUpdatesUnknown, AttentionNoSecuritySource,
 	AttentionAutomaticUpdates, AttentionRebootNeeded, AttentionImageOutdated, AttentionAwaitingApproval,
 	AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
-	AttentionGuestStopped, AttentionHardwareDiffers,
+	AttentionGuestStopped, AttentionJobSlow, AttentionHardwareDiffers,
 }
 
 // Severity returns the severity of the items of this kind.
@@ -291,7 +301,7 @@ func (k AttentionKind) Severity() Severity {
 		AttentionStorageFull, AttentionModuleDown:
 		return SeverityCritical
 	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending,
-		AttentionDataLeftBehind, AttentionGuestStopped, AttentionHardwareDiffers:
+		AttentionDataLeftBehind, AttentionGuestStopped, AttentionJobSlow, AttentionHardwareDiffers:
 		return SeverityInfo
 	}
 	return SeverityWarning

@@ -90,6 +90,12 @@ func (r *Resource) ControlsAccess() bool {
 	return r.Kind().IsAccount() || r.IsSecret() || accessPaths.MatchString(r.Path())
 }
 
+// ControlsLogins reports whether the resource decides who may log in or become root: it is an account,
+// or a path such as an authorized_keys or sudoers file.
+func (ref Ref) ControlsLogins() bool {
+	return ref.Kind().IsAccount() || ref.Kind().IsPath() && accessPaths.MatchString(ref.Key())
+}
+
 // keyIdentity returns the hash of a line of authorized_keys without its comment.
 func keyIdentity(line string) string {
 	words := strings.Fields(line)

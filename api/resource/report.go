@@ -74,6 +74,11 @@ type Line struct {
 	// Locked marks an encrypted disk that is waiting for its key, and the resources that depend on
 	// that disk. Their outcome is OutcomeUnknown.
 	Locked bool `json:"locked,omitempty"`
+	// InProgress marks a resource that the apply has not finished with: a job is reading or changing it,
+	// or it waits for one. Its outcome is OutcomeUnknown, or that of the last apply if it still holds.
+	InProgress bool `json:"in_progress,omitempty"`
+	// JobSince is when the resource's own job began, by the node's clock. It is nil if there is none.
+	JobSince *time.Time `json:"job_since,omitempty"`
 	// Drift means that the resource matched its declaration and was then changed
 	// outside muster.
 	Drift bool `json:"drift,omitempty"`
@@ -98,6 +103,9 @@ func (l Line) Released() bool {
 	releases := []LineAction{LineRemoved, LineStopped, LineRestored, LineUnmounted, LineForgotten}
 	return l.Outcome != OutcomeUnknown && slices.Contains(releases, l.Action)
 }
+
+// IsPending reports whether the resource has no result yet, because the apply has not finished with it.
+func (l Line) IsPending() bool { return l.InProgress && l.Outcome == OutcomeUnknown && !l.Locked }
 
 // IsUnenforced reports whether the agent has stopped correcting a recurring change to the resource.
 func (l Line) IsUnenforced() bool { return l.RecurringDrift && l.Outcome == OutcomeKept }
@@ -178,6 +186,30 @@ func (r Report) CountOutcomes() map[Outcome]int {
 	return n
 }
 
+// InProgress reports whether the apply has not finished, so that the agent will report on it again.
+func (r Report) InProgress() bool {
+	return slices.ContainsFunc(r.Lines, func(l Line) bool { return l.InProgress })
+}
+
+// OutcomeSoFar returns the outcome of the apply, without the resources that have no result yet.
+func (r Report) OutcomeSoFar() Outcome {
+	if r.Outcome != OutcomeUnknown || !r.InProgress() {
+		return r.Outcome
+	}
+	worst := OutcomeOK
+	for _, l := range r.Lines {
+		if !l.IsPending() {
+			worst = Worst(worst, l.Outcome)
+		}
+	}
+	return worst
+}
+
+// HasJob reports whether a job is running for a resource of one of the given kinds.
+func (r Report) HasJob(kinds ...Kind) bool {
+	return slices.ContainsFunc(r.Lines, func(l Line) bool { return l.JobSince != nil && slices.Contains(kinds, l.Ref.Kind()) })
+}
+
 // Merge merges the reports of two consecutive applies. It returns the later report, next. Where
 // the later apply found a resource already correct and did nothing, but the earlier apply acted on
 // it, the result has the line from r instead, so that the action is still reported.
@@ -188,6 +220,7 @@ func (r Report) Merge(next Report) Report {
 			continue
 		}
 		if later := next.lineFor(l.Ref); later.Outcome == OutcomeOK && later.Action == "" {
+			l.InProgress, l.JobSince = later.InProgress, later.JobSince
 			*later = l
 			next.Outcome = Worst(next.Outcome, l.Outcome)
 		}

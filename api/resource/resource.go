@@ -55,6 +55,9 @@ type Declaration struct {
 	// must not grant the access again. Only the control plane sets these fields.
 	Parts       []Part       `json:"parts,omitempty"`
 	Revocations []Revocation `json:"revocations,omitempty"`
+	// DependsOn has, for each of the node's modules, the modules that it names in "after". Only the
+	// control plane sets it. It is not a field of Part, because an agent of 0.1.0 would reject that.
+	DependsOn map[string][]string `json:"depends_on,omitempty"`
 	// Values are template variables, in addition to the node's facts.
 	Values    map[string]string `json:"values,omitempty"`
 	Resources []Resource        `json:"resources"`
@@ -77,6 +80,9 @@ type Declaration struct {
 	// GiveUp lists the resources that an operator has told the agent to stop trying to remove or
 	// stop. The agent fills this field in, and it is neither sent nor saved.
 	GiveUp []Ref `json:"-"`
+	// IsPatching means that package updates are being installed, so that an apply only stops workloads
+	// and revokes access. The agent fills this field in, and it is neither sent nor saved.
+	IsPatching bool `json:"-"`
 	// SecretVersions says which version of each secret a secret file's template uses. The keys are the
 	// file's Ref and then the secret's name. The default is the newest version. Only the control
 	// plane sets and reads this field.

@@ -98,9 +98,5 @@ func (h *simulatedHost) Health() (all []api.PlacementHealth, complete bool) {
 	return h.health.tracker.Health()
 }
 
-func (h *simulatedHost) HealthDuringApply(reported []api.PlacementHealth) []api.PlacementHealth {
-	return reported
-}
-
 func (h *simulatedHost) Services() *api.Services                 { return nil }
 func (h *simulatedHost) Guest(_, _ string) *resource.GuestStatus { return nil }

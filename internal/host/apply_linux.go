@@ -135,7 +135,11 @@ func (e *env) applyAndPrint(dir string, w agent.Work) error {
 	defer limitMemory(w.Declaration)()
 	threads := runtime.GOMAXPROCS(1) // the work is sequential, so more threads only add wakeups
 	defer runtime.GOMAXPROCS(threads)
-	s, err := openStore(dir)
+	open := openStoreToChange
+	if w.DryRun {
+		open = openStore
+	}
+	s, err := open(dir)
 	if err != nil {
 		return err
 	}

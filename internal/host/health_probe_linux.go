@@ -215,7 +215,9 @@ func (m *monitor) checkDisks() {
 func (m *monitor) requestApplyFor(trigger string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.trigger = trigger
+	if m.trigger == "" || trigger != agent.TriggerJob { // any other apply also finishes the jobs
+		m.trigger = trigger
+	}
 	m.updates.Wake()
 }
 

@@ -25,14 +25,6 @@ func (n *linuxNode) Health() ([]api.PlacementHealth, bool) {
 	return n.monitor.warnings.annotate(n.monitor.tasks.annotate(all)), complete
 }
 
-func (n *linuxNode) HealthDuringApply(reported []api.PlacementHealth) []api.PlacementHealth {
-	m := n.monitor
-	m.mu.Lock()
-	all := m.tracker.WithCurrentVerdicts(reported)
-	m.mu.Unlock()
-	return m.warnings.annotate(m.tasks.annotate(all))
-}
-
 func (n *linuxNode) Guest(name, placement string) *resource.GuestStatus {
 	return n.monitor.readGuest(name, placement)
 }

@@ -133,7 +133,13 @@ func uptime() time.Duration {
 	return time.Duration(t.Nano())
 }
 
-func (n *linuxNode) TakeTrigger() (trigger string) { return n.monitor.takeTrigger() }
+func (n *linuxNode) TakeTrigger() string {
+	trigger := n.monitor.takeTrigger()
+	if trigger == agent.TriggerJob && !n.jobs.IsDue() {
+		return "" // the job ended during a turn, which has finished it
+	}
+	return trigger
+}
 
 // credentialCheckInterval is how often a sleeping agent checks for a new credential. An
 // agent with a rejected credential sleeps for minutes, and is the most likely to be
@@ -265,7 +271,7 @@ func (n *linuxNode) Apply(d *resource.Declaration, trigger string) (r resource.R
 		if lostErr != nil && trigger != resource.TriggerRevert {
 			return resource.Report{}, lostErr
 		}
-		w := agent.Work{Declaration: d, Names: n.e.templateValues(n.dir, d), Trigger: trigger, Version: api.Build}
+		w := agent.Work{Declaration: d, Names: n.e.templateValues(n.dir, d), Trigger: trigger, Version: api.Build, Jobs: &n.jobs}
 		r, err := s.applyAfterPatch(n.e, w)
 		if lostErr != nil {
 			// ledgerWasIntact stays set, so that checkLedger keeps failing until the ledger is recovered.
@@ -286,9 +292,11 @@ func (n *linuxNode) Apply(d *resource.Declaration, trigger string) (r resource.R
 
 // WouldChange reports whether a dry run of d finds anything other than as declared.
 func (n *linuxNode) WouldChange(d *resource.Declaration) bool {
+	jobs := &agent.Jobs{Workers: n.workers} // so that a read that hangs does not keep the agent from connecting
+	defer jobs.Close()
 	var r resource.Report
 	err := n.withStore(func(s *store) (err error) {
-		r, err = s.apply(n.e, agent.Work{Declaration: d, Names: n.e.templateValues(n.dir, d), DryRun: true})
+		r, err = s.apply(n.e, agent.Work{Declaration: d, Names: n.e.templateValues(n.dir, d), DryRun: true, Jobs: jobs})
 		return err
 	})
 	if err != nil {
@@ -325,6 +333,9 @@ func (n *linuxNode) MarkProven() error {
 func (n *linuxNode) RebootObstacle() string {
 	if packages.New().IsRunning() {
 		return "the package manager"
+	}
+	if ref := n.jobs.Changing(agent.Uninterruptible...); ref != "" {
+		return "the change of " + string(ref)
 	}
 	return systemd.ShutdownInhibitor(n.ctx)
 }
@@ -366,7 +377,7 @@ func (n *linuxNode) OwnedChanged() bool {
 // RecoverOwned restores those entries of the control plane's copy of the ledger that are still accurate.
 func (n *linuxNode) RecoverOwned(remoteCopy []resource.Owned) (rejected []resource.Line, err error) {
 	err = n.withStore(func(s *store) error {
-		drivers, err := n.e.linuxMachine().Resources(s.dir.Originals())
+		drivers, err := n.e.linuxMachine().Resources(context.Background(), s.dir.Originals())
 		if err != nil {
 			return err
 		}

@@ -420,47 +420,6 @@ func TestLinkBusy(t *testing.T) {
 	}
 }
 
-// A placement that fails during a long apply is reported before the apply ends.
-func TestHealthDuringApply(t *testing.T) {
-	t.Parallel()
-	p, b := newLinkPlane(t), newTestHost(t)
-	r := b.start(p)
-	p.waitUntil("it polls", func() bool { return len(p.polls) > 0 })
-	r.stop()
-	var during func()
-	n := b.certifiedNode(func() { during() })
-	l := n.machine
-	now := time.Now()
-	probe := func(result agent.Probe) {
-		l.monitor.mu.Lock()
-		defer l.monitor.mu.Unlock()
-		now = now.Add(time.Minute)
-		l.monitor.tracker.Record([]agent.Probe{result, result}, now)
-	}
-	l.monitor.setDeclaration(&resource.Declaration{Generation: 3, Checks: []resource.Check{{ID: "guest", Port: 1}, {ID: "web", Port: 2}}}, resource.Report{})
-	probe(agent.Probe{Healthy: true, CaughtUp: true})
-	if err := n.Health(); err != nil {
-		t.Fatal(err)
-	}
-
-	var last []api.PlacementHealth
-	during = func() {
-		for range 3 {
-			probe(agent.Probe{Reason: "connection refused"})
-		}
-		p.waitUntil("it reports the failure", func() bool {
-			last = p.health[len(p.health)-1]
-			return len(last) == 2 && !last[1].Healthy
-		})
-	}
-	if _, err := n.Environment().Applier.Apply(&resource.Declaration{Generation: 3}, "timer"); err != nil {
-		t.Fatal(err)
-	}
-	if guest, web := last[0], last[1]; web.Reason != "connection refused" || web.Generation != 3 || guest.Guest == nil || !guest.Healthy || guest.Failing {
-		t.Errorf("it reported %+v", last)
-	}
-}
-
 // A retired agent removes its resources, reports that, and deletes its identity.
 func TestRetireCommand(t *testing.T) {
 	t.Parallel()

@@ -31,6 +31,8 @@ type subsystems struct {
 	efiUpdater efiUpdater
 	packages   packages.Watcher
 	patches    *patchjob.Runner
+	workers    *workers
+	jobs       agent.Jobs
 
 	quorum    *quorumpeer.Peer
 	quorumDir quorumpeer.Dir
@@ -58,11 +60,14 @@ func (n *linuxNode) startSubsystems() []nodeclient.Subsystem {
 	n.inventoryRequests = make(chan chan struct{}, api.MaxOpenErasures)
 	n.erasures = erasejob.NewRunner(ctx, erasingMachine{n}, erasejob.DefaultInterval)
 	m.IsErasing = n.erasures.IsErasing
-	n.patches = patchjob.NewRunner(ctx, nodeclient.SystemClock{}, n.patch, n.Log)
+	requestApply := func() { n.monitor.requestApplyFor(agent.TriggerPatch) }
+	n.patches = patchjob.NewRunner(ctx, nodeclient.SystemClock{}, n.patch, requestApply, n.Log)
 	n.logs = logstream.NewServer(ctx, driver.LogSources)
 	n.logs.Console = vm.Console
 	n.monitor = newMonitor(n.boot, m.DataDisks.DiskPresence)
 	n.monitor.runCommand = n.runModuleCommand
+	n.workers = &workers{e: n.e, dir: n.dir, log: n.Log, wake: func() { n.monitor.requestApplyFor(agent.TriggerJob) }}
+	n.jobs.Workers = n.workers
 	all := []nodeclient.Subsystem{
 		n.startQuorum(),
 		nodeclient.Background(runInBackground(ctx, n.watchDiskKeys)),
@@ -75,6 +80,7 @@ func (n *linuxNode) startSubsystems() []nodeclient.Subsystem {
 		nodeclient.BurnIn(burnjob.NewRunner(ctx, n.e.burnInTools(), n.Log)),
 		nodeclient.Erasures(n.erasures),
 		nodeclient.Patches(n.patches),
+		nodeclient.Background(n.jobs.Close),
 		monitoring{node: n},
 		machineStatus{node: n},
 	}

@@ -56,7 +56,7 @@ func restoreCommand(_ context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
-	s, err := openStore(dir)
+	s, err := openStoreToChange(dir)
 	if err != nil {
 		return err
 	}
@@ -79,7 +79,7 @@ func restoreCommand(_ context.Context, e *env) error {
 		r := h.Declaration.Find(ref)
 		o.Overruled = r != nil && r.Resolve == resource.ResolveTake
 	}
-	drivers, err := e.linuxMachine().Resources(s.dir.Originals())
+	drivers, err := e.linuxMachine().Resources(context.Background(), s.dir.Originals())
 	if err != nil {
 		return err
 	}

@@ -47,19 +47,19 @@ func (n *linuxNode) patch(i api.PatchInstruction, d *resource.Declaration) api.P
 		return carryOut()
 	}
 
-	// An apply must follow even a failure, because it unblocks the units that beginInstallation suspends.
-	requestApply := func() { n.monitor.requestApplyFor(agent.TriggerPatch) }
 	baseline, err := n.beginInstallation(i.Rollout, d)
+	var result api.PatchResult
 	if err != nil {
-		requestApply()
-		return api.PatchResult{Error: "it cannot prepare its services for the updates: " + err.Error()}
+		result.Error = "it cannot prepare its services for the updates: " + err.Error()
+	} else {
+		result = carryOut()
 	}
-	result := carryOut()
 	if result.Error != "" {
-		requestApply()
+		// An apply must follow even a failure, because it unblocks the units that beginInstallation suspends.
+		n.monitor.requestApplyFor(agent.TriggerPatch)
 		return result
 	}
-	report, err := n.patches.AwaitApply(requestApply)
+	report, err := n.patches.AwaitApply()
 	if err == nil {
 		err = baseline.Check(report)
 	}
@@ -125,6 +125,9 @@ func declaredPackageVersions(d *resource.Declaration) (map[resource.Ref]string, 
 // it gives the apply the state that was saved before the updates, for comparison. Afterward it unblocks the
 // systemd units that were kept from starting during the updates.
 func (s *store) applyAfterPatch(e *env, w agent.Work) (resource.Report, error) {
+	if w.Declaration.IsPatching || w.Trigger == agent.TriggerJob {
+		return s.apply(e, w) // this is not the apply that follows the updates
+	}
 	saved := loadRecord[savedPatch](e, s, patchRecord)
 	if saved.AwaitsApply {
 		w.AfterPatch = &saved.PatchBaseline

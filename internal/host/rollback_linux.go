@@ -268,7 +268,7 @@ func packageVersion(dir string) string {
 		digest, _ := digestFile(program)
 		return tarballVersion(dir, digest)
 	}
-	drivers, err := linux.New(slog.New(slog.DiscardHandler)).Resources("")
+	drivers, err := linux.New(slog.New(slog.DiscardHandler)).Resources(context.Background(), "")
 	if err != nil {
 		return ""
 	}

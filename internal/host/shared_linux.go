@@ -95,18 +95,13 @@ func (n *linuxNode) UpdateShared(u api.SharedUpdate) error {
 
 func (n *linuxNode) ApplyShared(d *resource.Declaration, name string) error {
 	return n.withStore(func(s *store) error {
-		w := agent.Work{Declaration: d, Names: n.e.templateValues(n.dir, d)}
+		w := agent.Work{Declaration: d, Names: n.e.templateValues(n.dir, d), Jobs: &n.jobs}
 		if err := errors.Join(n.checkLedger(s), s.addShared(w)); err != nil {
 			return err
 		}
 		if _, has := w.Names[name]; !has {
 			return errors.New("the saved copy is lost")
 		}
-		drivers, err := n.e.linuxMachine().Resources(s.dir.Originals())
-		if err != nil {
-			return err
-		}
-		defer drivers.Close()
-		return agent.ApplyShared(w, name, drivers, s.ledger)
+		return agent.ApplyShared(w, name, nil, s.ledger)
 	})
 }

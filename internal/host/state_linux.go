@@ -2,7 +2,9 @@ package host
 
 import (
 	"cmp"
+	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -55,9 +57,6 @@ type store struct {
 	path   string
 	dir    *state.Dir
 	ledger *state.Ledger
-	// stateDisk is set by an apply that could not remove a disk because the agent's state is on it. It
-	// holds that disk's mount point.
-	stateDisk string
 	// shared, unless nil, is where addShared records the versions of the DNS zone and the overlay's peer
 	// list that it reads from disk.
 	shared map[string]api.SharedVersion
@@ -74,6 +73,24 @@ func openStore(path string) (*store, error) {
 		return nil, err
 	}
 	return &store{path: path, dir: d, ledger: l}, nil
+}
+
+// openStoreToChange is openStore for a local command that changes resources. It waits for the running
+// agent's jobs, which may be changing the same resources.
+func openStoreToChange(path string) (*store, error) {
+	for deadline := time.Now().Add(lockWait); ; time.Sleep(lockWait / 100) {
+		s, err := openStore(path)
+		if err != nil {
+			return nil, err
+		}
+		if !s.dir.HasJobs() {
+			return s, nil
+		}
+		s.close()
+		if time.Now().After(deadline) {
+			return nil, fmt.Errorf("%w, which `muster-host briefing` names; try again later, or stop muster-host.service first", state.ErrJobs)
+		}
+	}
 }
 
 func (s *store) close() error { return errors.Join(s.ledger.Close(), s.dir.Close()) }
@@ -96,11 +113,15 @@ func (s *store) loadState() (h agent.PersistedState, err error) {
 // fills in the fields of w that come from the state directory or from the machine.
 func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 	defer quiet.Suspend()()
-	drivers, err := e.linuxMachine().Resources(s.dir.Originals())
-	if err != nil {
-		return resource.Report{}, err
+	var drivers agent.Resources // the running agent's jobs have their own
+	if w.Jobs == nil {
+		local, err := e.linuxMachine().Resources(context.Background(), s.dir.Originals())
+		if err != nil {
+			return resource.Report{}, err
+		}
+		defer local.Close()
+		drivers = newAgentUpdater(context.Background(), local, s.path)
 	}
-	defer drivers.Close()
 	if err := s.addShared(w); err != nil {
 		return resource.Report{}, err
 	}
@@ -126,15 +147,16 @@ func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 		}
 	}
 
-	r, err := agent.Apply(w, newAgentUpdater(drivers, s.path), s.ledger)
-	s.stateDisk = drivers.StateOn()
+	r, err := agent.Apply(w, drivers, s.ledger)
 	if err != nil {
 		return r, err
 	}
 	if w.DryRun {
 		return r, nil
 	}
-	e.linuxMachine().DataDisks.RekeyDisks(w.Declaration, &r)
+	if !r.HasJob(resource.KindDisk) {
+		e.linuxMachine().DataDisks.RekeyDisks(w.Declaration, &r)
+	}
 	return r, s.saveReport(e, r)
 }
 

@@ -16,7 +16,7 @@ func (n *linuxNode) applyAndMoveState(m stateMover, apply func(*store) (resource
 	stateDisk := ""
 	applyOnce := func(s *store) (err error) {
 		r, err = apply(s)
-		stateDisk = s.stateDisk
+		stateDisk = n.workers.takeStateDisk()
 		return err
 	}
 	// An earlier move may have been interrupted before it erased the old copy of the state.

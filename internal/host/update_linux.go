@@ -28,13 +28,14 @@ const (
 // from the control plane, and passes all other resources through.
 type agentUpdater struct {
 	*driver.Resources
-	dir      string // the state directory
-	program  string // path of the agent if it was installed from the tarball, and otherwise ""
-	declared string // declared version of the agent's package
+	ctx      context.Context // ends a download
+	dir      string          // the state directory
+	program  string          // path of the agent if it was installed from the tarball, and otherwise ""
+	declared string          // declared version of the agent's package
 }
 
-func newAgentUpdater(drivers *driver.Resources, dir string) *agentUpdater {
-	return &agentUpdater{Resources: drivers, dir: dir, program: tarballProgram(localUnitDir)}
+func newAgentUpdater(ctx context.Context, drivers *driver.Resources, dir string) *agentUpdater {
+	return &agentUpdater{Resources: drivers, ctx: ctx, dir: dir, program: tarballProgram(localUnitDir)}
 }
 
 // Expect implements agent.DeclarationReader.
@@ -97,7 +98,7 @@ func (u *agentUpdater) Update(r *resource.Resource, text string, current resourc
 
 // install downloads the given package of the agent from the control plane, verifies it and installs it.
 func (u *agentUpdater) install(ref api.PackageRef) error {
-	ctx, cancel := context.WithTimeout(context.Background(), packageDownloadTimeout)
+	ctx, cancel := context.WithTimeout(u.ctx, packageDownloadTimeout)
 	defer cancel()
 	remote, ca, err := openNodeClient(u.dir)
 	if errors.Is(err, fs.ErrNotExist) {

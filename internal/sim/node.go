@@ -69,6 +69,7 @@ type Session struct {
 
 	declaredUnits map[string]bool // see agent.DeclaredUnits
 	warnings      agent.WarningTracker
+	jobs          agent.Jobs // simulated resources are never slow, but a patch holds them back
 }
 
 // PowerOn starts a new session on the node.
@@ -146,11 +147,6 @@ func (l *Session) Health() ([]api.PlacementHealth, bool) {
 	return l.Tasks.Annotate(all, l.Moment().Up), true
 }
 
-// HealthDuringApply changes nothing, because a session probes only between applies.
-func (l *Session) HealthDuringApply(reported []api.PlacementHealth) []api.PlacementHealth {
-	return reported
-}
-
 // LedgerLost reports whether the agent's list of the resources that it manages is empty, which the real
 // agent takes for a loss too.
 func (l *Session) LedgerLost() (bool, error) { return len(l.node.Resources.All()) == 0, nil }
@@ -169,7 +165,7 @@ func (l *Session) ApplyShared(d *resource.Declaration, name string) error {
 }
 
 func (l *Session) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
-	work := agent.Work{Declaration: d, Names: l.templateValues(d), Trigger: trigger, Version: api.Build}
+	work := agent.Work{Declaration: d, Names: l.templateValues(d), Trigger: trigger, Version: api.Build, Jobs: &l.jobs}
 	r, err = agent.Apply(work, l.node.Resources, l.node.Resources)
 	if l.node.Hypervisor != nil {
 		l.node.Hypervisor.Declare(l.activeGuests(d, r))

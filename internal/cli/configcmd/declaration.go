@@ -346,6 +346,10 @@ func generationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Cond
 				return "", fmt.Errorf("node %s: %s", name, explain.Reverted(n.Ref(), display.Clean(revert.Reason)))
 			}
 		}
+		if i := slices.IndexFunc(r.Report.Lines, resource.Line.IsPending); i >= 0 {
+			line := r.Report.Lines[i]
+			return display.Clean(fmt.Sprintf("node %s to apply %s: %s", name, line.Ref, line.Reason)), nil
+		}
 		if err := applyFailure(name, r.Report.Outcome); err != nil {
 			for _, remedy := range explain.Remedies(n.Ref(), r.Report) {
 				err = fmt.Errorf("%w; %s", err, display.Clean(remedy))

@@ -30,7 +30,7 @@ are ok are only counted. The others are listed with one of these outcomes:
 
   changed  the agent changed the resource to match the declaration
   kept     the resource differs, but may not be changed without "adopt"
-  unknown  the agent could not determine the resource's state
+  unknown  the agent could not determine the resource's state, or is still at work
   failed   the agent could not apply the resource
 
 Admins and full keys also see the last log lines of a failed service or container.
@@ -252,15 +252,23 @@ func reportNow(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node)
 	deadline := time.Now().Add(reportTimeout)
 	return a.Await(ctx, func(ctx context.Context) (string, error) {
 		d, err := f.Node(ctx, n.ID)
-		switch {
-		case err != nil:
+		if err != nil {
 			return "", err
-		case !slices.ContainsFunc(d.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandReportNow }):
-			return "", nil // the command is no longer pending, so the agent has carried it out
-		case time.Now().After(deadline):
-			return "", fmt.Errorf("no report from %s within %v: the apply may still be running; check \"muster machine config report\" later",
-				n.ID, reportTimeout)
 		}
-		return "a report from " + n.Name(), nil
+		isLate := time.Now().After(deadline)
+		if slices.ContainsFunc(d.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandReportNow }) {
+			if isLate {
+				return "", fmt.Errorf("no report from %s within %v; check \"muster machine config report\" later", n.ID, reportTimeout)
+			}
+			return "a report from " + n.Name(), nil
+		}
+		r, err := f.NodeReport(ctx, n.ID)
+		if err != nil {
+			return "", err
+		}
+		if r.Report.InProgress() && !isLate { // a late report is shown as it is, and names what is running
+			return n.Name() + " to finish its apply", nil
+		}
+		return "", nil
 	})
 }

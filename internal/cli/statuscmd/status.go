@@ -67,17 +67,20 @@ func printFleetStatus(ctx context.Context, a *cmdutil.App, w io.Writer, s api.Fl
 	printOmitted(w, total-len(s.Attention))
 }
 
-// printInProgress lists the running setups and the progressing rollouts. A rollout that is not advancing
-// is listed under "Needs attention" instead.
+// printInProgress lists the running setups, the agents' jobs and the progressing rollouts. A rollout that is
+// not advancing is listed under "Needs attention" instead.
 func printInProgress(a *cmdutil.App, w io.Writer, s api.FleetStatus) {
-	total := s.InstallTotal + s.RolloutTotals[string(api.RolloutProgressing)]
+	total := s.InstallTotal + s.JobTotal + s.RolloutTotals[string(api.RolloutProgressing)]
 	if total == 0 {
 		return
 	}
 	fmt.Fprintf(w, "\nIn progress (%d):\n", total)
-	printed := len(s.Installs)
+	printed := len(s.Installs) + len(s.Jobs)
 	for _, i := range s.Installs {
 		fmt.Fprintf(w, "  setup of %s: %d%% %s\n", display.Clean(i.Name), i.Percent, display.Clean(cmp.Or(i.StepText, i.Step)))
+	}
+	for _, j := range s.Jobs {
+		fmt.Fprintf(w, "  %s on %s: %s\n", display.Clean(string(j.Ref)), display.Clean(j.Name), display.Clean(j.Text))
 	}
 	for _, r := range s.Rollouts {
 		if r.State == api.RolloutProgressing {

@@ -35,14 +35,14 @@ func addReports(s api.NodeStatus, n *planning.FleetNode) api.NodeStatus {
 	if r == nil {
 		return s
 	}
-	s.Outcome, s.AgentRollback = r.Outcome, r.AgentRollback
+	s.Outcome, s.AgentRollback = r.OutcomeSoFar(), r.AgentRollback
 	s.Reverted = explain.Reverts(r.Reverts)
 	if n.OwnReverted && s.Reverted == "" {
 		// The agent has reverted a change to the resources that are declared directly on the node. Later
 		// declarations no longer contain that change, so the agent has stopped reporting the revert.
 		s.Reverted = "reverted the change to its own resources"
 	}
-	succeeded := r.Outcome == resource.OutcomeOK || r.Outcome == resource.OutcomeChanged
+	succeeded := s.Outcome == resource.OutcomeOK || s.Outcome == resource.OutcomeChanged
 	for _, l := range r.Lines {
 		if l.Withheld && s.Withheld == "" {
 			s.Withheld = l.Ref
@@ -56,7 +56,11 @@ func addReports(s api.NodeStatus, n *planning.FleetNode) api.NodeStatus {
 		if l.Outcome == resource.OutcomeFailed {
 			s.FailedResources++
 		}
-		if !succeeded && s.Cause == "" && l.Outcome == r.Outcome {
+		if l.JobSince != nil && len(s.Jobs) < api.MaxNodeJobs {
+			s.Jobs = append(s.Jobs, api.Job{Ref: l.Ref, Text: l.Reason, Since: *l.JobSince})
+		}
+		isCause := !succeeded && l.Outcome == s.Outcome && !l.IsPending()
+		if isCause && s.Cause == "" {
 			s.Cause = l.Ref
 		}
 	}

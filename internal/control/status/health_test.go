@@ -2,6 +2,7 @@ package status
 
 import (
 	"fmt"
+	"reflect"
 	"testing"
 
 	"muster.internal/api"
@@ -17,7 +18,7 @@ func TestNodeStatusSummarizesReports(t *testing.T) {
 		{Ref: "file:/a", Outcome: resource.OutcomeChanged}, {Ref: "file:/b", Outcome: resource.OutcomeFailed}, {Ref: "file:/c", Outcome: resource.OutcomeFailed}}}
 	want := api.NodeStatus{Outcome: resource.OutcomeFailed, Cause: "file:/b", FailedResources: 2, Reverted: "reverted the change to module ssh: a typo",
 		Pool: n.System.Pool.Health(), PoolNeedsAttention: true}
-	if got := addReports(api.NodeStatus{}, &n); got != want {
+	if got := addReports(api.NodeStatus{}, &n); !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 }

@@ -181,6 +181,12 @@ func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resour
 		r.fillGuest(p, filled)
 		markWorkloads(filled, p.DeclaredStopped(), m)
 		d.Parts = append(d.Parts, r.part(p, m, filled))
+		if len(m.After) > 0 {
+			if d.DependsOn == nil {
+				d.DependsOn = map[string][]string{}
+			}
+			d.DependsOn[m.Name] = m.After
+		}
 		// If a newer version of the module removed accounts, SSH keys or group memberships and was then
 		// rolled back, the rollback must not grant that access again.
 		if undone := r.undone[p.Module]; undone != nil {

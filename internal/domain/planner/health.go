@@ -181,8 +181,9 @@ func (n *node) placementStatus(pl *api.BlueprintPlacement, placementIndex int, n
 	}
 	seen := s.findPlacement(pl.ID, placementIndex)
 	justStarted := pl.Unverified != nil && now.Sub(pl.Unverified.StartedAt) < startupGrace
+	isInProgress := seen != nil && seen.InProgress != ""
 	switch {
-	case pl.RunState == api.RunPausing && s.Reconciled < pl.AsOf:
+	case pl.RunState == api.RunPausing && (s.Reconciled < pl.AsOf || isInProgress):
 		status.Health = api.HealthUnknown
 	case pl.DeclaredStopped() && seen != nil && s.Reconciled >= n.planned.Generation:
 		status.Reason = "it should be stopped: " + seen.Reason
@@ -198,6 +199,8 @@ func (n *node) placementStatus(pl *api.BlueprintPlacement, placementIndex int, n
 	case seen == nil: // unhealthy: the agent does not report it
 	case seen.Failed:
 		status.Reason = seen.Reason
+	case seen.Outdated && isInProgress:
+		status.Health = api.HealthStarting
 	case seen.Outdated:
 		status.Health = api.HealthUnknown
 	case !seen.Healthy:

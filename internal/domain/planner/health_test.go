@@ -77,7 +77,7 @@ func TestHealthOfPlacements(t *testing.T) {
 		if got := h.Modules["web"]; got != want {
 			t.Errorf("%s: module is %+v, want %+v", c.name, got, want)
 		}
-		if got := h.Nodes["n"]; got != (api.NodeStatus{Placements: 1, Healthy: want.Healthy}) {
+		if got := h.Nodes["n"]; got.Placements != 1 || got.Healthy != want.Healthy {
 			t.Errorf("%s: node is %+v", c.name, got)
 		}
 	}

@@ -203,6 +203,8 @@ type SeenPlacement struct {
 	Doubtful bool
 	// Answers means that the placement is Doubtful, and has passed its latest probe or has nothing to probe.
 	Answers bool
+	// InProgress says what the agent is still doing to apply, stop or remove the placement, or is "".
+	InProgress string
 	// Outdated means that Healthy and CaughtUp come from a probe made before the
 	// placement's current revision was applied, or before a restart; see Seen.Unknown.
 	Outdated  bool

@@ -280,6 +280,8 @@ func (n *node) unavailability(pl *api.BlueprintPlacement, at int) (code api.Plan
 		switch {
 		case seen == nil:
 			return reasonNotReported, "the agent does not report it"
+		case seen.Outdated && seen.InProgress != "":
+			return reasonNotApplied, "the agent is applying " + seen.InProgress
 		case seen.Outdated:
 			return reasonNotProbed, "its agent has not probed it since the last apply"
 		case !seen.Healthy:

@@ -253,15 +253,21 @@ func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode
 		// If the module has no health check, the agent reports the state of the placement's services and
 		// containers as its health. If the placement has none of those either, no health report is expected.
 		health := o.health[p.ID]
+		hasNoProblem := seen.Healthy
 		if health != nil || r.HasHealthCheck(p) {
 			o.applyHealth(&seen, p.Since, r.HasHealthCommand(p))
+		}
+		// Until the agent has finished applying a placement, its probes say nothing about the new revision.
+		// Only the failure of a placement that has been verified counts at once.
+		if hasNoProblem && seen.InProgress != "" {
+			seen.Outdated = seen.Healthy || p.Unverified != nil
 		}
 		if !seen.Healthy && !seen.Locked {
 			o.applyDoubt(&seen, r, p)
 		}
 		if health != nil && health.Guest != nil {
 			seen.Guest = health.Guest
-			seen.GuestOutdated = health.Generation < p.Since
+			seen.GuestOutdated = health.Generation < p.Since || seen.InProgress != ""
 			if !r.HasHealthCheck(p) {
 				seen.BootedAt = health.Guest.BootedAt
 			}
@@ -289,6 +295,8 @@ func (o *observer) observeDeclared(p *api.BlueprintPlacement, current, anyPhase 
 		seen.Failed = seen.Failed || line != nil && line.Outcome == resource.OutcomeFailed
 		reason := ""
 		switch {
+		case line != nil && line.IsPending():
+			seen.noteProgress(line)
 		case line != nil && line.Locked:
 			seen.Locked, reason = true, fmt.Sprintf("%s: %s", ref, line.Reason)
 		case line != nil && line.Withheld && line.Released(): // a revoked account, which is rightly absent
@@ -319,6 +327,14 @@ func (o *observer) observeDeclared(p *api.BlueprintPlacement, current, anyPhase 
 	seen.Healthy = found && seen.Reason == ""
 	seen.CaughtUp = seen.Healthy
 	return seen, found
+}
+
+// noteProgress sets InProgress from the line of one of the placement's resources that has no result yet.
+// A resource's own job explains more than its wait for another.
+func (seen *SeenPlacement) noteProgress(line *resource.Line) {
+	if seen.InProgress == "" || line.JobSince != nil {
+		seen.InProgress = fmt.Sprintf("%s: %s", line.Ref, line.Reason)
+	}
 }
 
 // applyDoubt records whether a placement that does not count as healthy may nevertheless still be serving.

@@ -44,6 +44,11 @@ func (o *observer) observeStops(
 			seen.Reason = sharedWorkload(p, current, running)
 			seen.Shared = seen.Reason != ""
 		}
+		for _, ref := range current {
+			if line := o.lines[ref]; line != nil && line.IsPending() {
+				seen.noteProgress(line)
+			}
+		}
 		if seen.Reason != "" {
 			all = append(all, seen)
 		}

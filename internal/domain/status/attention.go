@@ -209,6 +209,9 @@ func (f *fleetFacts) checkNode(l *itemList, s *server, v *api.MachineView) {
 	}
 }
 
+// slowJob is the age at which an agent's job gets an attention item.
+const slowJob = time.Minute
+
 // checkReports adds items for the problems that the agent of a connected node has reported. The argument name
 // identifies the node in suggested commands.
 func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name string) {
@@ -229,6 +232,11 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 			message += " (" + string(status.Cause) + ")"
 		}
 		l.add(api.AttentionApplyFailed, node, message, "machine config report "+name)
+	}
+	for _, job := range status.Jobs {
+		if f.AsOf.Sub(job.Since) >= slowJob {
+			l.add(api.AttentionJobSlow, node, fmt.Sprintf("%s: %s", job.Ref, job.Text), "machine config report "+name)
+		}
 	}
 	if status.Withheld != "" {
 		message := fmt.Sprintf("its declaration gives %s access that a later change revoked, so the agent withholds it; "+

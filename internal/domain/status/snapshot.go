@@ -378,6 +378,8 @@ func (s *Snapshot) summarize(limit int) api.FleetStatus {
 	}
 	out.Attention, out.AttentionTotals = s.listAttention(limit)
 	out.Installs = s.listInstalls(limit)
+	jobs := s.listJobs()
+	out.Jobs, out.JobTotal = jobs[:min(limit, len(jobs))], len(jobs)
 	return out
 }
 
@@ -414,6 +416,20 @@ func (s *Snapshot) listAttention(limit int) (items []api.AttentionItem, totals m
 		items = append(items, byKind[kind]...)
 	}
 	return items, totals
+}
+
+// listJobs returns the jobs of the connected nodes, oldest first.
+func (s *Snapshot) listJobs() (jobs []api.NodeJob) {
+	for _, e := range s.entries() {
+		if !e.Connected {
+			continue
+		}
+		for _, job := range s.facts.Health.Nodes[e.NodeID].Jobs {
+			jobs = append(jobs, api.NodeJob{Machine: e.ID, Name: e.Name, Job: job})
+		}
+	}
+	slices.SortStableFunc(jobs, func(a, b api.NodeJob) int { return a.Since.Compare(b.Since) })
+	return jobs
 }
 
 // listInstalls returns the progress of up to limit running setups, oldest first.

@@ -373,19 +373,3 @@ func (t *HealthTracker) Health() (all []api.PlacementHealth, complete bool) {
 	slices.SortFunc(all, func(x, y api.PlacementHealth) int { return strings.Compare(x.ID, y.ID) })
 	return all, len(all) == len(t.checks)
 }
-
-// WithCurrentVerdicts returns a copy of an earlier health report with the placements' current health, and
-// without the results of tasks. Placements with a virtual machine keep their earlier entries, because the
-// planner must not act on a step of a migration that is only half applied.
-func (t *HealthTracker) WithCurrentVerdicts(reported []api.PlacementHealth) []api.PlacementHealth {
-	current, _ := t.Health()
-	all := slices.Clone(reported)
-	for i, earlier := range all {
-		j := slices.IndexFunc(current, func(h api.PlacementHealth) bool { return h.ID == earlier.ID })
-		if j >= 0 && earlier.Guest == nil {
-			all[i] = current[j]
-		}
-		all[i].Tasks = nil
-	}
-	return all
-}

@@ -22,7 +22,7 @@ import (
 // MaxFileBytes is the size of the largest file that the agent downloads or backs up.
 const MaxFileBytes = 1 << 30
 
-// Limits bounds a download, because the agent applies no other resource until the download ends.
+// Limits bounds a download, so that a faulty server causes a failure and not an endless wait.
 type Limits struct {
 	Bytes int64         // the largest size
 	Idle  time.Duration // the longest time without receiving data
@@ -34,8 +34,8 @@ var DefaultLimits = Limits{Bytes: MaxFileBytes, Idle: 30 * time.Second, Total: 1
 
 // Verified streams a URL to w, and returns an error unless the content has the given
 // hash. After an error the caller must discard what was written. Errors contain no credentials.
-func Verified(w io.Writer, address, hash string, limits Limits) error {
-	got, err := fetch(w, address, limits)
+func Verified(ctx context.Context, w io.Writer, address, hash string, limits Limits) error {
+	got, err := fetch(ctx, w, address, limits)
 	// Strip every url.Error wrapper, because it repeats the URL, which may contain credentials.
 	var withURL *url.Error
 	for errors.As(err, &withURL) {
@@ -54,8 +54,8 @@ func Verified(w io.Writer, address, hash string, limits Limits) error {
 }
 
 // fetch copies the content at address to w, within the limits, and returns the content's hash.
-func fetch(w io.Writer, address string, limits Limits) (hash string, err error) {
-	ctx, stop := context.WithTimeoutCause(context.Background(), limits.Total, fmt.Errorf("it did not finish within %v", limits.Total))
+func fetch(ctx context.Context, w io.Writer, address string, limits Limits) (hash string, err error) {
+	ctx, stop := context.WithTimeoutCause(ctx, limits.Total, fmt.Errorf("it did not finish within %v", limits.Total))
 	defer stop()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

@@ -197,6 +197,8 @@ var (
 
 // A Config holds what the drivers need.
 type Config struct {
+	// Context, unless it is nil, cancels the changes that can be given up without damage, such as downloads.
+	Context context.Context
 	// Originals is the directory for backups of adopted files, directly inside the agent's
 	// state directory.
 	Originals string
@@ -219,15 +221,16 @@ func NewResources(c Config) (*Resources, error) {
 	if c.Guests == nil {
 		c.Guests = NewGuestHost(stateDir)
 	}
+	ctx := cmp.Or(c.Context, context.Background())
 	m := &Resources{
-		paths:      files.New(c.Originals, users, groups),
+		paths:      files.New(c.Originals, users, groups).StopWith(ctx),
 		disks:      storage.NewDiskDriver(c.DataDisks, stateDir),
 		members:    storage.NewMemberDriver(c.Pools),
-		services:   systemd.New(),
-		containers: container.New(stateDir),
+		services:   systemd.New().StopWith(ctx),
+		containers: container.New(stateDir).StopWith(ctx),
 		packages:   cmp.Or(c.Packages, packages.New()),
 		accounts:   accounts.New(c.Originals, users, groups),
-		guests:     &vmDriver{Host: c.Guests},
+		guests:     &vmDriver{Host: c.Guests, ctx: ctx},
 		users:      users,
 		groups:     groups,
 	}
@@ -444,6 +447,9 @@ func (m *Resources) Sync() error {
 	m.services.LoadChangedUnits()
 	return m.paths.Sync()
 }
+
+// SyncPaths is the part of Sync that may be called while a change is under way.
+func (m *Resources) SyncPaths() error { return m.paths.Sync() }
 
 // PackageFormat returns the format of the agent's package for this machine's package manager,
 // or "" if none is built for it.

@@ -1,6 +1,7 @@
 package driver
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"slices"
@@ -15,13 +16,16 @@ var diskImageLimits = download.Limits{Bytes: 64 << 30, Idle: download.DefaultLim
 
 // NewGuestHost returns the manager of this machine's virtual machines, for an agent with the given state directory.
 func NewGuestHost(stateDir string) *vm.Host {
-	return vm.NewHost(stateDir, func(w io.Writer, url, hash string) error { return download.Verified(w, url, hash, diskImageLimits) })
+	return vm.NewHost(stateDir, func(ctx context.Context, w io.Writer, url, hash string) error {
+		return download.Verified(ctx, w, url, hash, diskImageLimits)
+	})
 }
 
 // A vmDriver adapts vm.Host to the operations of a driver. It looks up what vm.Host needs to know about a
 // virtual machine in the declaration that is being applied.
 type vmDriver struct {
 	*vm.Host
+	ctx         context.Context
 	declaration *resource.Declaration
 }
 
@@ -32,7 +36,7 @@ func (d *vmDriver) put(r *resource.Resource) error {
 			placement = w.ID
 		}
 	}
-	return d.Put(r.VM, placement)
+	return d.Put(d.ctx, r.VM, placement)
 }
 
 func (d *vmDriver) restart(name string) error {
@@ -40,7 +44,7 @@ func (d *vmDriver) restart(name string) error {
 	if r == nil || r.VM == nil {
 		return fmt.Errorf("cannot restart the guest %s: it is not declared", name)
 	}
-	return d.Restart(r.VM)
+	return d.Restart(d.ctx, r.VM)
 }
 
 func (d *vmDriver) pause(name string) error {

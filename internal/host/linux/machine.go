@@ -53,8 +53,10 @@ func New(log *slog.Logger) *Machine {
 
 // Resources returns the drivers for one apply. The argument originals is the directory for backups
 // of adopted files, directly inside the agent's state directory.
-func (m *Machine) Resources(originals string) (*driver.Resources, error) {
-	return driver.NewResources(driver.Config{Originals: originals, Pools: m.PoolManager, DataDisks: m.DataDisks, Guests: m.Guests})
+func (m *Machine) Resources(ctx context.Context, originals string) (*driver.Resources, error) {
+	return driver.NewResources(driver.Config{
+		Context: ctx, Originals: originals, Pools: m.PoolManager, DataDisks: m.DataDisks, Guests: m.Guests,
+	})
 }
 
 // Hardware returns the machine's hardware, its virtual machines, and the running containers for which

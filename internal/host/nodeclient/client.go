@@ -65,7 +65,7 @@ type Client struct {
 	documents documents
 	polls     pollState
 
-	isSendingVerdicts bool // uploads run concurrently with an apply; see sendVerdicts
+	isApplying bool // the latest apply has not finished
 }
 
 // New returns a client that works until ctx ends. It reads the node's credentials, and does not connect.

@@ -30,6 +30,11 @@ func (c *Client) Next(request api.LinkPoll) (api.LinkResponse, error) {
 	request.Skipped = c.describeSkipped()
 	p, began := c.newPoll(request), c.config.Clock.Moment().Up
 	ctx, end := c.config.Waker.watch(c.ctx)
+	if c.isApplying {
+		var cancel func()
+		ctx, cancel = c.protectPoll(ctx)
+		defer cancel()
+	}
 	c.send(ctx, &p)
 	wasWoken := end()
 	if c.isReplaced() {
@@ -65,6 +70,24 @@ func (c *Client) Next(request api.LinkPoll) (api.LinkResponse, error) {
 	c.saveCheckpoint(p.Response)
 	c.afterPoll(c.ctx, &p)
 	return p.Response, nil
+}
+
+// minPollTime is how long a poll lasts at least while an apply is unfinished. Jobs that end in quick
+// succession would otherwise interrupt every poll, and the agent would get no news until the last had ended.
+const minPollTime = 500 * time.Millisecond
+
+// protectPoll returns a context that ends with wakeCtx, but not within minPollTime.
+func (c *Client) protectPoll(wakeCtx context.Context) (_ context.Context, cancel func()) {
+	ctx, endPoll := context.WithCancel(c.ctx)
+	stop := c.config.Clock.Go(ctx, func(ctx context.Context) {
+		if c.config.Clock.Sleep(ctx, minPollTime) == nil {
+			context.AfterFunc(wakeCtx, endPoll)
+		}
+	})
+	return ctx, func() {
+		stop()
+		endPoll()
+	}
 }
 
 // newPoll returns a poll over the current connection. It copies what it needs, so that a concurrent

@@ -15,9 +15,6 @@ type HealthSource interface {
 	Probe(ctx context.Context)
 	// Health returns the latest results. complete is false until every placement has been probed.
 	Health() (all []api.PlacementHealth, complete bool)
-	// HealthDuringApply returns the results that were reported last, with their current verdicts. It is
-	// called concurrently with an apply, and must not modify its argument.
-	HealthDuringApply(reported []api.PlacementHealth) []api.PlacementHealth
 	// Services returns a new reading of the machine's systemd units, or nil if none is due.
 	Services() *api.Services
 	// Guest returns the status of a placement's virtual machine, or nil if that is unknown.
@@ -71,7 +68,7 @@ func (c *Client) upload(kind api.Document, digest string, send func() error) err
 		c.noteResult(err)
 		c.uploads.doubt()
 		// The main loop does not get as far as polling, and some subsystems must pause while it cannot.
-		failed := c.newPoll(api.LinkPoll{Busy: c.isSendingVerdicts})
+		failed := c.newPoll(api.LinkPoll{})
 		failed.Err = err
 		c.afterPoll(c.ctx, &failed)
 	}

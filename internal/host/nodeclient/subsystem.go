@@ -15,13 +15,13 @@ import (
 )
 
 // A Subsystem is a part of the agent that works beside the main loop. Embed NoHooks to implement only some
-// of the methods. BeforePoll and AfterPoll are also called concurrently with an apply, for its keepalives and
-// failed uploads. p.Request.Busy is then set.
+// of the methods. BeforePoll and AfterPoll are also called concurrently with an apply, for its keepalives.
+// p.Request.Busy is then set.
 type Subsystem interface {
 	// Declare passes on a declaration that was loaded from the store, or is about to be applied. d may be nil.
 	Declare(d *resource.Declaration)
-	// BeginApply is called before d is applied, and may delay that. The function end, unless it is nil,
-	// receives the result. Those functions are called in the reverse order of the subsystems.
+	// BeginApply is called before each turn of an apply of d, and may set d.IsPatching. The function end,
+	// unless it is nil, receives the result. Those functions are called in the reverse order of the subsystems.
 	BeginApply(d *resource.Declaration, trigger string) (end func(resource.Report, error))
 	// BeforePoll may add to p.Request.
 	BeforePoll(p *Poll)
@@ -119,8 +119,8 @@ func (s patchSubsystem) Declare(d *resource.Declaration)      { s.runner.SetDecl
 func (s patchSubsystem) BeforePoll(p *Poll)                   { p.Request.Patching = s.runner.Patching() }
 func (s patchSubsystem) AfterPoll(_ context.Context, p *Poll) { s.runner.Start(p.Response, p.API) }
 
-func (s patchSubsystem) BeginApply(d *resource.Declaration, _ string) func(resource.Report, error) {
-	return s.runner.BeginApply(d)
+func (s patchSubsystem) BeginApply(d *resource.Declaration, trigger string) func(resource.Report, error) {
+	return s.runner.BeginApply(d, trigger)
 }
 
 // quorumRetrySeconds delays the next poll after the report on the trust quorum has failed. Otherwise the

@@ -5,6 +5,7 @@ package patchjob
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -26,16 +27,23 @@ type ControlPlane interface {
 // A Runner carries out one patch instruction at a time. It saves nothing to disk, because the control plane
 // resends an instruction until it has received the result, and carrying one out twice is harmless.
 type Runner struct {
-	clock Clock
-	ctx   context.Context
-	patch Func
-	log   func(string)
+	clock        Clock
+	ctx          context.Context
+	patch        Func
+	requestApply func()
+	log          func(string)
 
-	changing queuedLock                   // held by an installation or an apply; it guards the next two fields
-	faulty   []resource.Ref               // the resources that the last apply did not leave as declared
-	onApply  func(resource.Report, error) // set while an installation waits for an apply
+	mu            sync.Mutex
+	isApplying    bool               // a turn of an apply is running
+	isInstalling  bool               // an installation is running, or is about to
+	hasHeld       bool               // that has held back an apply
+	report        resource.Report    // of the latest turn that no installation has held back, without the lines that are ok
+	applyErr      error              // the error of that turn
+	hasApplied    bool               // an apply has begun since the last installation
+	hasPackageJob bool               // the latest turn has left a job that uses the package manager
+	turnEnded     context.CancelFunc // ends the wait for the next turn; nil if there is none
+	faulty        []resource.Ref     // see Faulty
 
-	mu          sync.Mutex
 	declaration *resource.Declaration
 	plane       ControlPlane
 	newest      *api.PatchInstruction // the latest unfinished instruction; nil while idle
@@ -47,54 +55,103 @@ type Runner struct {
 }
 
 // NewRunner returns a runner that stops reporting when ctx ends. It never interrupts an installation.
-func NewRunner(ctx context.Context, clock Clock, patch Func, log func(string)) *Runner {
-	return &Runner{clock: clock, ctx: ctx, patch: patch, log: log}
+// requestApply must make the main loop apply the declaration, with agent.TriggerPatch.
+func NewRunner(ctx context.Context, clock Clock, patch Func, requestApply func(), log func(string)) *Runner {
+	return &Runner{clock: clock, ctx: ctx, patch: patch, requestApply: requestApply, log: log}
 }
 
-// BeginApply must be called before d is applied. It waits until no package updates are being installed, and
-// keeps any installation from starting until the returned function is called with the apply's result.
-// Otherwise the apply would mistake a package that is being replaced for a missing one.
-func (r *Runner) BeginApply(d *resource.Declaration) (end func(resource.Report, error)) {
-	r.changing.Lock(r.clock)
-	r.SetDeclaration(d)
+// BeginApply must be called before each turn of an apply of d, and end after it. It sets d.IsPatching if
+// package updates are being installed. Otherwise no installation starts until the turn has ended.
+func (r *Runner) BeginApply(d *resource.Declaration, trigger string) (end func(resource.Report, error)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.declaration, r.isApplying = d, true
+	d.IsPatching = r.isInstalling
+	r.hasHeld = r.hasHeld || r.isInstalling
 	return func(report resource.Report, err error) {
-		defer r.changing.Unlock()
-		r.faulty = agent.FaultyResources(report)
-		if r.onApply != nil {
-			r.onApply(report, err)
-			r.onApply = nil
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.isApplying = false
+		r.hasPackageJob = report.HasJob(resource.KindPackage)
+		if !d.IsPatching {
+			isOK := func(l resource.Line) bool { return l.Outcome == resource.OutcomeOK && !l.InProgress }
+			report.Lines = slices.DeleteFunc(slices.Clone(report.Lines), isOK)
+			r.report, r.applyErr = report, err
+			r.hasApplied = r.hasApplied || trigger != agent.TriggerJob
+		}
+		if r.turnEnded != nil {
+			r.turnEnded()
 		}
 	}
 }
 
-// Faulty returns the resources that the last apply did not leave as declared. Only a Func may call it, and
-// only for api.PatchInstall, because the runner then holds the lock that guards the list.
+// await waits until isDone returns true, for at most the given time after any turn, and reports whether
+// it has. It calls isDone with r.mu held.
+func (r *Runner) await(limit time.Duration, isDone func() bool) bool {
+	for {
+		ctx, turnEnded := context.WithCancel(r.ctx)
+		r.mu.Lock()
+		done := isDone()
+		r.turnEnded = turnEnded
+		r.mu.Unlock()
+		isOver := done || r.clock.Sleep(ctx, limit) == nil
+		turnEnded()
+		if isOver || r.ctx.Err() != nil {
+			return done
+		}
+	}
+}
+
+// beginInstallation holds back further applies, and waits until none is using the package manager.
+func (r *Runner) beginInstallation() error {
+	r.mu.Lock()
+	r.isInstalling = true
+	r.mu.Unlock()
+	isFree := r.await(applyWait, func() bool {
+		r.faulty = agent.FaultyResources(r.report)
+		return !r.isApplying && !r.hasPackageJob
+	})
+	if !isFree {
+		return fmt.Errorf("its agent was still changing packages after %v; see muster machine config report", applyWait)
+	}
+	return nil
+}
+
+// endInstallation lets applies go on. It requests one if it has held any back, or if mustApply is set.
+func (r *Runner) endInstallation(mustApply bool) {
+	r.mu.Lock()
+	mustApply = mustApply || r.hasHeld
+	r.isInstalling, r.hasHeld, r.hasApplied = false, false, false
+	r.mu.Unlock()
+	if mustApply {
+		r.requestApply()
+	}
+}
+
+// Faulty returns the resources that were not as declared before the installation. Only a Func may call it,
+// and only for api.PatchInstall.
 func (r *Runner) Faulty() []resource.Ref { return r.faulty }
 
 // Abandoned returns a context that ends when the current instruction should be given up. That happens only
 // to a download, when another rollout has taken over the node. Only a Func may call it.
 func (r *Runner) Abandoned() context.Context { return r.abandoned }
 
-// applyWait is how long AwaitApply waits for the agent's main loop to begin applying the declaration. Once
-// the apply has begun, it has no time limit.
-const applyWait = 5 * time.Minute
+// applyWait is how long a patch waits for the next turn of an apply. It exceeds the time limit of any one
+// change of a package or service.
+const applyWait = time.Hour
 
-// AwaitApply pauses an installation so that an apply can run. It calls request to ask for the apply, and
-// returns that apply's result. Only a Func may call it, and only for api.PatchInstall, because it releases
-// and retakes the lock that an installation holds.
-func (r *Runner) AwaitApply(request func()) (report resource.Report, err error) {
-	ctx, cancel := context.WithCancel(r.ctx)
-	defer cancel()
-	err = fmt.Errorf("the agent began no apply within %v", applyWait) // unless onApply replaces it
-	r.onApply = func(applied resource.Report, applyErr error) {
-		report, err = applied, applyErr
-		cancel()
+// AwaitApply ends an installation, requests an apply, and returns that apply's result, without the lines that
+// are ok. It does not wait for the resources in Faulty. Only a Func may call it, and only for api.PatchInstall.
+func (r *Runner) AwaitApply() (report resource.Report, err error) {
+	r.endInstallation(true)
+	isAwaited := func(l resource.Line) bool { return l.InProgress && !slices.Contains(r.faulty, l.Ref) }
+	isDone := r.await(applyWait, func() bool {
+		report, err = r.report, r.applyErr
+		return r.hasApplied && !slices.ContainsFunc(report.Lines, isAwaited)
+	})
+	if !isDone {
+		return resource.Report{}, fmt.Errorf("the agent finished no apply within %v", applyWait)
 	}
-	r.changing.Unlock()
-	request()
-	_ = r.clock.Sleep(ctx, applyWait) // onApply ends the wait
-	r.changing.Lock(r.clock)          // this waits for an apply that has begun
-	r.onApply = nil
 	return report, err
 }
 
@@ -151,7 +208,7 @@ func (r *Runner) abandonStaleDownload() {
 // arrived while i was running, and so on until there is none.
 func (r *Runner) run(i *api.PatchInstruction) {
 	for i != nil && r.ctx.Err() == nil {
-		r.report(i, r.carryOut(*i))
+		r.sendResult(i, r.carryOut(*i))
 		r.mu.Lock()
 		if r.newest == i {
 			r.newest = nil
@@ -161,12 +218,13 @@ func (r *Runner) run(i *api.PatchInstruction) {
 	}
 }
 
-// carryOut validates and executes one instruction, and logs its result. An installation first waits for any
-// running apply.
+// carryOut validates and executes one instruction, and logs its result. An installation first waits for the
+// package manager.
 func (r *Runner) carryOut(i api.PatchInstruction) (result api.PatchResult) {
+	var busyErr error
 	if i.Stage == api.PatchInstall {
-		r.changing.Lock(r.clock)
-		defer r.changing.Unlock()
+		busyErr = r.beginInstallation()
+		defer r.endInstallation(false)
 	}
 	abandoned, abandon := context.WithCancel(context.Background())
 	defer abandon()
@@ -180,6 +238,8 @@ func (r *Runner) carryOut(i api.PatchInstruction) (result api.PatchResult) {
 	r.mu.Unlock()
 	if err := i.Validate(); err != nil {
 		result.Error = "its agent refused the instruction: " + err.Error()
+	} else if busyErr != nil {
+		result.Error = busyErr.Error()
 	} else {
 		result = r.patch(i, d)
 	}
@@ -192,9 +252,9 @@ func (r *Runner) carryOut(i api.PatchInstruction) (result api.PatchResult) {
 	return result
 }
 
-// report sends the result of i, and retries until the control plane has accepted it or has sent another
+// sendResult sends the result of i, and retries until the control plane has accepted it or has sent another
 // instruction. If the control plane rejects the result's content, it sends that rejection as the result.
-func (r *Runner) report(i *api.PatchInstruction, result api.PatchResult) {
+func (r *Runner) sendResult(i *api.PatchInstruction, result api.PatchResult) {
 	var delay time.Duration
 	for r.clock.Sleep(r.ctx, delay) == nil {
 		delay = backoff.Next(delay, time.Second, 30*time.Second)

@@ -86,6 +86,28 @@ func LockRun(path string) (unlock func() error, err error) {
 	return lockExclusive(path, "live", ErrAlreadyRunning)
 }
 
+// LockJobs takes the lock that a running agent holds while it has jobs, which change resources although the
+// directory is not locked. The caller must have the directory open. It returns ErrJobs if the lock is held.
+func LockJobs(path string) (unlock func() error, err error) {
+	return lockExclusive(path, "jobs", ErrJobs)
+}
+
+// ErrJobs means that the running agent is changing resources.
+var ErrJobs = errors.New("the running agent is still changing resources")
+
+// HasJobs reports whether a running agent holds LockJobs.
+func (d *Dir) HasJobs() bool {
+	f, err := os.OpenFile(filepath.Join(d.path, "jobs"), os.O_RDONLY|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return false // no agent has had a job yet
+	}
+	l, err := flock.Take(f)
+	if err == nil {
+		l.Close()
+	}
+	return errors.Is(err, flock.ErrHeld)
+}
+
 // LockEnrollment takes the lock that an enrollment holds from requesting an agent key until storing it.
 // Without it, a second enrollment could revoke the first one's key, and the first could then store that
 // revoked key over the valid one.
@@ -130,7 +152,10 @@ var ErrAlreadyRunning = errors.New("another muster-host is running on this state
 func (d *Dir) Close() error { return d.lock.Close() }
 
 // Originals returns the directory that holds backups of the files that existed before the agent took them over.
-func (d *Dir) Originals() string { return filepath.Join(d.path, "originals") }
+func (d *Dir) Originals() string { return Originals(d.path) }
+
+// Originals is like Dir.Originals, for the state directory at the given path.
+func Originals(path string) string { return filepath.Join(path, "originals") }
 
 // copyPaths returns the paths of the two copies of a record.
 func (d *Dir) copyPaths(name string) [2]string {

@@ -21,8 +21,13 @@ import (
 // Run runs a command in its own session, with no terminal or input, and
 // returns the end of its output. Its whole process group is killed on timeout.
 func Run(command []string, timeout time.Duration, environment []string) (string, error) {
+	return RunContext(context.Background(), command, timeout, environment)
+}
+
+// RunContext is like Run, but also kills the command when ctx ends.
+func RunContext(ctx context.Context, command []string, timeout time.Duration, environment []string) (string, error) {
 	out := &Tail{Limit: 4096}
-	if err := RunTo(out, command, timeout, environment); err != nil {
+	if err := run(ctx, out, command, timeout, environment); err != nil {
 		return out.WithFirstError(), err
 	}
 	return out.String(), nil

@@ -90,8 +90,8 @@ func deleteCopy(v *resource.VM, directory string) error {
 	return nil
 }
 
-func runQEMUImg(timeout time.Duration, args ...string) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+func runQEMUImg(ctx context.Context, timeout time.Duration, args ...string) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var problems bytes.Buffer
 	cmd := exec.CommandContext(ctx, "qemu-img", args...)
@@ -102,7 +102,7 @@ func runQEMUImg(timeout time.Duration, args ...string) ([]byte, error) {
 	switch {
 	case errors.Is(err, exec.ErrNotFound):
 		return nil, errors.New("qemu-img is missing; install qemu-utils")
-	case ctx.Err() != nil:
+	case errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return nil, fmt.Errorf("qemu-img %s did not finish within %v", args[0], timeout)
 	case err != nil:
 		return nil, fmt.Errorf("%w: %s", err, toolout.Cause(problems.String(), 400))
@@ -133,7 +133,7 @@ func (v volume) size() (int64, error) {
 	if _, err := os.Stat(v.name); filepath.IsAbs(v.name) && errors.Is(err, fs.ErrNotExist) {
 		return 0, nil
 	}
-	out, err := runQEMUImg(callTimeout, "info", "--force-share", "--output=json", "-f", v.format, v.name)
+	out, err := runQEMUImg(context.Background(), callTimeout, "info", "--force-share", "--output=json", "-f", v.format, v.name)
 	if err != nil {
 		if strings.Contains(err.Error(), "error reading header") && strings.Contains(err.Error(), "No such file") {
 			return 0, nil // this is how qemu-img reports a missing RBD image
@@ -153,21 +153,21 @@ func (v volume) create(size int64) error {
 			return err
 		}
 	}
-	_, err := runQEMUImg(callTimeout, "create", "-q", "-f", v.format, v.name, strconv.FormatInt(size, 10))
+	_, err := runQEMUImg(context.Background(), callTimeout, "create", "-q", "-f", v.format, v.name, strconv.FormatInt(size, 10))
 	return err
 }
 
 func (v volume) resize(size int64, options ...string) error {
 	args := append([]string{"resize", "-q", "-f", v.format}, options...)
 	args = append(args, v.name, strconv.FormatInt(size, 10))
-	_, err := runQEMUImg(callTimeout, args...)
+	_, err := runQEMUImg(context.Background(), callTimeout, args...)
 	return err
 }
 
 // provideDisk creates a disk if it is missing, or fails in that case if mustExist is set. It reports
 // whether an existing disk is smaller than declared, but does not resize it, so it is safe while the
 // guest is running.
-func (h *Host) provideDisk(directory string, d resource.VMDisk, mustExist bool) (grow bool, err error) {
+func (h *Host) provideDisk(ctx context.Context, directory string, d resource.VMDisk, mustExist bool) (grow bool, err error) {
 	target, want := volumeOf(directory, d), d.SizeMiB<<20
 	size, err := target.size()
 	unfinished := d.Ceph != nil && size == want+unfinishedBytes
@@ -185,20 +185,20 @@ func (h *Host) provideDisk(directory string, d resource.VMDisk, mustExist bool) 
 	if d.URL != "" {
 		image.name = filepath.Join(directory, ".download")
 		defer os.Remove(image.name)
-		if image.format, err = h.downloadImage(d, image.name); err != nil {
+		if image.format, err = h.downloadImage(ctx, d, image.name); err != nil {
 			return false, err
 		}
 	}
 	if d.Ceph != nil {
-		return false, createInCeph(target, image, want, unfinished)
+		return false, createInCeph(ctx, target, image, want, unfinished)
 	}
-	return false, createFile(target, image, want)
+	return false, createFile(ctx, target, image, want)
 }
 
 // createInCeph creates an RBD image and copies the base image into it. There is no base image if
 // image.name is empty. Until the copy is complete, the size exceeds the declared size by
 // unfinishedBytes. isUnfinished says that an interrupted attempt has left the RBD image in that state.
-func createInCeph(target, image volume, size int64, isUnfinished bool) error {
+func createInCeph(ctx context.Context, target, image volume, size int64, isUnfinished bool) error {
 	if image.name == "" && !isUnfinished {
 		return target.create(size)
 	}
@@ -207,7 +207,7 @@ func createInCeph(target, image volume, size int64, isUnfinished bool) error {
 			return err
 		}
 	}
-	if err := fill(target, image); err != nil {
+	if err := fill(ctx, target, image); err != nil {
 		return err
 	}
 	return target.resize(size, "--shrink")
@@ -215,13 +215,13 @@ func createInCeph(target, image volume, size int64, isUnfinished bool) error {
 
 // createFile creates a disk file and copies the base image into it. There is no base image if image.name
 // is empty. The file gets its final name only when it is complete.
-func createFile(target, image volume, size int64) error {
+func createFile(ctx context.Context, target, image volume, size int64) error {
 	partial := volume{format: target.format, name: filepath.Join(filepath.Dir(target.name), ".partial")}
 	defer os.Remove(partial.name)
 	if err := partial.create(size); err != nil {
 		return err
 	}
-	if err := fill(partial, image, "--target-is-zero"); err != nil {
+	if err := fill(ctx, partial, image, "--target-is-zero"); err != nil {
 		return err
 	}
 	if err := syncFile(partial.name); err != nil {
@@ -231,14 +231,14 @@ func createFile(target, image volume, size int64) error {
 }
 
 // fill copies image into the existing volume target. It does nothing if image has no name.
-func fill(target, image volume, options ...string) error {
+func fill(ctx context.Context, target, image volume, options ...string) error {
 	if image.name == "" {
 		return nil
 	}
 	args := []string{"convert", "-q", "-n", "-t", "writeback", "-f", image.format, "-O", target.format}
 	args = append(args, options...)
 	args = append(args, image.name, target.name)
-	_, err := runQEMUImg(convertTimeout, args...)
+	_, err := runQEMUImg(ctx, convertTimeout, args...)
 	return err
 }
 
@@ -251,13 +251,13 @@ func syncFile(path string) error {
 }
 
 // downloadImage saves a disk's base image, and returns its format.
-func (h *Host) downloadImage(d resource.VMDisk, path string) (format string, err error) {
+func (h *Host) downloadImage(ctx context.Context, d resource.VMDisk, path string) (format string, err error) {
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return "", err
 	}
 	defer f.Close()
-	if err := h.download(f, d.URL, resource.ChecksumHash(d.SHA256)); err != nil {
+	if err := h.download(ctx, f, d.URL, resource.ChecksumHash(d.SHA256)); err != nil {
 		return "", err
 	}
 	format, size, err := inspectImage(f)

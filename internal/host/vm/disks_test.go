@@ -1,6 +1,7 @@
 package vm
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"os"
@@ -36,14 +37,14 @@ func TestProvideDisk(t *testing.T) {
 	if out, err := create.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	h := NewHost(t.TempDir(), func(w io.Writer, url, _ string) error {
+	h := NewHost(t.TempDir(), func(_ context.Context, w io.Writer, url, _ string) error {
 		image, err := os.ReadFile(filepath.Join(images, url))
 		w.Write(image)
 		return err
 	})
 	for image, want := range map[string]string{"raw": "", "qcow2": "", "backed": "backing file", "external": "data file", "large": "needs 3 MiB", "gzip": "gzip file"} {
 		d := resource.VMDisk{Name: image, SizeMiB: 2, URL: image}
-		_, err := h.provideDisk(directory, d, false)
+		_, err := h.provideDisk(t.Context(), directory, d, false)
 		if (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%s: got %v, want %q", image, err, want)
 		}
@@ -61,7 +62,7 @@ func TestProvideDisk(t *testing.T) {
 		{Name: "raw", SizeMiB: 2, URL: "missing"}: "false <nil>", {Name: "raw", SizeMiB: 3}: "true <nil>",
 		{Name: "raw", SizeMiB: 1}: "cannot shrink", {Name: "lost", SizeMiB: 1}: "has run before",
 	} {
-		if got := fmt.Sprint(h.provideDisk(directory, d, true)); !strings.Contains(got, want) {
+		if got := fmt.Sprint(h.provideDisk(t.Context(), directory, d, true)); !strings.Contains(got, want) {
 			t.Errorf("%+v: got %s, want %s", d, got, want)
 		}
 	}

@@ -1,6 +1,7 @@
 package vm
 
 import (
+	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -101,8 +102,8 @@ func (h *Host) rebuildRecord(name string, d domain) (record, error) {
 }
 
 // Put makes the guest match v, which the given placement declares. For a migration, it only
-// records the instruction, and the rest happens in the background.
-func (h *Host) Put(v *resource.VM, placement string) error {
+// records the instruction, and the rest happens in the background. When ctx ends, it gives up preparing disks.
+func (h *Host) Put(ctx context.Context, v *resource.VM, placement string) error {
 	r, err := h.instruct(v, placement)
 	if err != nil {
 		return err
@@ -125,7 +126,7 @@ func (h *Host) Put(v *resource.VM, placement string) error {
 	if d.exists() && !needsRestart {
 		return nil
 	}
-	return h.boot(v, &r)
+	return h.boot(ctx, v, &r)
 }
 
 // instruct saves the declaration v and its migration instruction in the agent's record of the guest. If
@@ -167,7 +168,7 @@ func (h *Host) instruct(v *resource.VM, placement string) (record, error) {
 }
 
 // Restart shuts the guest down and boots it as v.
-func (h *Host) Restart(v *resource.VM) error {
+func (h *Host) Restart(ctx context.Context, v *resource.VM) error {
 	g := h.guest(v.Name)
 	g.changing.Lock()
 	defer g.changing.Unlock()
@@ -175,12 +176,12 @@ func (h *Host) Restart(v *resource.VM) error {
 	if err != nil {
 		return err
 	}
-	return h.boot(v, &r)
+	return h.boot(ctx, v, &r)
 }
 
 // boot starts the guest as v declares it, after shutting it down if it is running. All checks and
 // preparations that are possible come before the shutdown, so that their failure leaves the guest running.
-func (h *Host) boot(v *resource.VM, r *record) error {
+func (h *Host) boot(ctx context.Context, v *resource.VM, r *record) error {
 	if blocker := r.BootBlocker(r.Instruction, r.DeclaredFor); blocker != "" {
 		return errors.New("not started: " + blocker)
 	}
@@ -198,7 +199,7 @@ func (h *Host) boot(v *resource.VM, r *record) error {
 	}
 	var toGrow []resource.VMDisk
 	for i, d := range v.Disks {
-		grow, err := h.provideDisk(directory, d, r.mustExist(v, i))
+		grow, err := h.provideDisk(ctx, directory, d, r.mustExist(v, i))
 		if err != nil {
 			return fmt.Errorf("disk %s: %w", d.Name, err)
 		}

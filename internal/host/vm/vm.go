@@ -38,7 +38,7 @@ type Host struct {
 }
 
 // A Downloader writes the content at a URL to w, and fails unless the content has the given resource.Hash.
-type Downloader func(w io.Writer, url, hash string) error
+type Downloader func(ctx context.Context, w io.Writer, url, hash string) error
 
 // NewHost returns a Host that keeps its records below the agent's state directory.
 func NewHost(stateDir string, download Downloader) *Host {

@@ -160,8 +160,7 @@ func (w *worker) RecoverOwned([]resource.Owned) ([]resource.Line, error) { retur
 
 // Workers run no health checks.
 
-func (w *worker) Probe(context.Context)                                         {}
-func (w *worker) Health() ([]api.PlacementHealth, bool)                         { return nil, false }
-func (w *worker) HealthDuringApply([]api.PlacementHealth) []api.PlacementHealth { return nil }
-func (w *worker) Services() *api.Services                                       { return nil }
-func (w *worker) Guest(_, _ string) *resource.GuestStatus                       { return nil }
+func (w *worker) Probe(context.Context)                   {}
+func (w *worker) Health() ([]api.PlacementHealth, bool)   { return nil, false }
+func (w *worker) Services() *api.Services                 { return nil }
+func (w *worker) Guest(_, _ string) *resource.GuestStatus { return nil }

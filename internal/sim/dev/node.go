@@ -136,7 +136,7 @@ func (l *linkedNode) startSubsystems(config *nodeclient.Config) {
 	guests := m.startGuests(ctx, l.nodeID)
 	l.node.Hypervisor = guests
 	l.quorum = m.startQuorum(ctx, l.log)
-	l.patches = patchjob.NewRunner(ctx, nodeclient.SystemClock{}, l.patch, l.log)
+	l.patches = patchjob.NewRunner(ctx, nodeclient.SystemClock{}, l.patch, l.requestApply, l.log)
 	config.Logs = logstream.NewServer(ctx, l.journal.sources)
 	config.Logs.Console = guests.console
 	config.Subsystems = append(config.Subsystems,

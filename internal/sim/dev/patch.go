@@ -26,14 +26,15 @@ func (l *linkedNode) patch(i api.PatchInstruction, d *resource.Declaration) api.
 		l.m.waker.Wake() // report the packages as they are now
 		return result
 	}
-	_, err := l.patches.AwaitApply(func() {
-		l.hasPatched.Store(true)
-		l.m.waker.Wake()
-	})
-	if err != nil {
+	if _, err := l.patches.AwaitApply(); err != nil {
 		return api.PatchResult{Error: "its updates are installed, but its declaration could not be applied: " + err.Error()}
 	}
 	return result
+}
+
+func (l *linkedNode) requestApply() {
+	l.hasPatched.Store(true)
+	l.m.waker.Wake()
 }
 
 // runPackageManager carries out i at once, unless this boot has ended. Nothing waits for a patchjob.Runner

@@ -170,7 +170,7 @@ func (m *machine) runAgent() {
 	addresses.OnFailover = func(f client.Failover) { m.log(f.String()) }
 
 	m.waker, m.trigger = new(nodeclient.Waker), ""
-	m.patches = patchjob.NewRunner(w.ctx, m.kernel, m.patch, m.log)
+	m.patches = patchjob.NewRunner(w.ctx, m.kernel, m.patch, m.requestApplyAfterPatch, m.log)
 	config := m.session.Config(addresses, m.log)
 	config.Machine, config.Store = monitoredSession{m.session, m}, monitoredStore{&m.node.Store, m}
 	config.Waker, config.Checkpoint = m.waker, m.checkpoint

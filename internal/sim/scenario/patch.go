@@ -49,14 +49,15 @@ func (m *machine) patch(i api.PatchInstruction, d *resource.Declaration) api.Pat
 		m.wake()
 		return result
 	}
-	_, err := m.patches.AwaitApply(func() {
-		m.trigger = agent.TriggerPatch
-		m.wake()
-	})
-	if err != nil {
+	if _, err := m.patches.AwaitApply(); err != nil {
 		return api.PatchResult{Error: err.Error()}
 	}
 	return result
+}
+
+func (m *machine) requestApplyAfterPatch() {
+	m.trigger = agent.TriggerPatch
+	m.wake()
 }
 
 // install checks that the machine is drained, and waits for as long as installing updates takes.

@@ -41,6 +41,9 @@ const (
 
 // Driver manages container resources.
 type Driver struct {
+	// ctx, unless it is nil, ends the pull of an image. It ends no call that changes a container, because
+	// the runtime would go on with it, and a container could then start after it was seen as stopped.
+	ctx      context.Context
 	sockets  []string
 	pulled   pulledImages
 	cached   *engine
@@ -55,6 +58,12 @@ func New(stateDir string) *Driver {
 		pulled:   pulledImages(filepath.Join(stateDir, "pulled-images")),
 		firewall: firewall{dir: "/run", list: listRules},
 	}
+}
+
+// StopWith makes the driver give up pulling an image when ctx ends, and returns the driver.
+func (c *Driver) StopWith(ctx context.Context) *Driver {
+	c.ctx = ctx
+	return c
 }
 
 func (c *Driver) findRuntime() (*engine, error) {
@@ -166,7 +175,7 @@ func (c *Driver) Put(r *resource.Container, previous resource.State) error {
 		return fmt.Errorf("cannot inspect image %s: %w", r.Image, err)
 	}
 	if !hasImage {
-		if err := e.pull(r); err != nil {
+		if err := e.pull(cmp.Or(c.ctx, context.Background()), r); err != nil {
 			return err
 		}
 		c.pulled.add(e, r.Image)

@@ -22,6 +22,8 @@ import (
 const (
 	engineTimeout = 2 * time.Minute
 	pullTimeout   = 30 * time.Minute
+	// listTimeout is short, because the agent's main loop waits for the list in its inventory.
+	listTimeout = 5 * time.Second
 	// stopGrace is the number of seconds that a container has to exit before it is
 	// killed.
 	stopGrace = 10
@@ -125,7 +127,7 @@ func listContainers(socket string) ([]container.Summary, error) {
 		return nil, err
 	}
 	defer e.api.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), engineTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), listTimeout)
 	defer cancel()
 	list, err := e.api.ContainerList(ctx, client.ContainerListOptions{})
 	return list.Items, err
@@ -155,7 +157,7 @@ func (e *engine) inspectImage(name string) (c imageConfig, exists bool, err erro
 }
 
 // pull downloads a container's image.
-func (e *engine) pull(r *resource.Container) error {
+func (e *engine) pull(ctx context.Context, r *resource.Container) error {
 	auth, err := registryAuth(r, savedLogins)
 	if err != nil {
 		return fmt.Errorf("cannot pull image %s: %w", r.Image, err)
@@ -165,9 +167,9 @@ func (e *engine) pull(r *resource.Container) error {
 		return fmt.Errorf("cannot pull image %s: %w", r.Image, err)
 	}
 	if via.IsSet() && e.isPodman {
-		err = pullWithPodman([]string{"podman"}, r.Image, auth, via)
+		err = pullWithPodman(ctx, []string{"podman"}, r.Image, auth, via)
 	} else {
-		err = e.pullWithAPI(r.Image, auth)
+		err = e.pullWithAPI(ctx, r.Image, auth)
 	}
 	advice := ""
 	switch {
@@ -181,8 +183,8 @@ func (e *engine) pull(r *resource.Container) error {
 	return fmt.Errorf("cannot pull image %s: %s%s", r.Image, via.Redact(err.Error()), advice)
 }
 
-func (e *engine) pullWithAPI(image, auth string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), pullTimeout)
+func (e *engine) pullWithAPI(ctx context.Context, image, auth string) error {
+	ctx, cancel := context.WithTimeout(ctx, pullTimeout)
 	defer cancel()
 	progress, err := e.api.ImagePull(ctx, image, client.ImagePullOptions{RegistryAuth: auth})
 	if err != nil {

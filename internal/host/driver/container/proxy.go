@@ -20,7 +20,7 @@ import (
 // pullWithPodman pulls an image through a proxy, by running the podman command. Podman's API has no proxy
 // option, and a Podman service with proxy variables in its environment would pass them on to every container.
 // The argument auth is a registry login as registryAuth encodes it, or "".
-func pullWithPodman(podman []string, image, auth string, via proxy.Settings) error {
+func pullWithPodman(ctx context.Context, podman []string, image, auth string, via proxy.Settings) error {
 	name, err := reference.ParseNormalizedNamed(image) // expand a short name, as Podman's Docker-compatible API does
 	if err != nil {
 		return err
@@ -34,7 +34,7 @@ func pullWithPodman(podman []string, image, auth string, via proxy.Settings) err
 		defer file.Close()
 		command = append(command, fmt.Sprintf("--authfile=/proc/%d/fd/%d", os.Getpid(), file.Fd()))
 	}
-	out, err := tool.Run(append(command, name.String()), pullTimeout, via.Environment())
+	out, err := tool.RunContext(ctx, append(command, name.String()), pullTimeout, via.Environment())
 	return tool.WithOutput(err, via.Redact(out))
 }
 

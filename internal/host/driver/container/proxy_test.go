@@ -16,7 +16,7 @@ func TestPodmanPullsThroughProxy(t *testing.T) {
 	}
 	auth := base64.URLEncoding.EncodeToString([]byte(`{"username":"a","password":"b"}`))
 	podman := []string{"sh", "-c", `echo "$https_proxy $4"; cat "${3#--authfile=}"; exit 1`, "podman"}
-	err = pullWithPodman(podman, "nginx:1", auth, via)
+	err = pullWithPodman(t.Context(), podman, "nginx:1", auth, via)
 	for _, want := range []string{"http://u:xxxxx@proxy.example:3128 docker.io/library/nginx:1", `"docker.io":{"auth":"YTpi"`} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("podman's output is %v; want %s", err, want)

@@ -130,7 +130,7 @@ func testUnusedImages(t *testing.T, c *Driver, pid int) {
 	// Image 0 is pulled by someone else, and image 1 has a container that does not run.
 	const last = keptImages + 3
 	for tag := range last {
-		if err := e.pull(image(tag)); err != nil {
+		if err := e.pull(t.Context(), image(tag)); err != nil {
 			t.Fatal(err)
 		}
 		if tag > 0 {

@@ -262,7 +262,7 @@ func (d *archiveDir) prepare(a *resource.Archive, access safepath.Permissions) e
 		return safepath.WrapErrno("remove", file.Name(), err)
 	}
 	header := manifestHeader{Hash: resource.ChecksumHash(a.SHA256), Strip: a.StripComponents}
-	if err := download.Verified(file, a.URL, header.Hash, download.DefaultLimits); err != nil {
+	if err := download.Verified(p.ctx, file, a.URL, header.Hash, download.DefaultLimits); err != nil {
 		return err
 	}
 	size, err := file.Seek(0, io.SeekCurrent)

@@ -31,7 +31,7 @@ func TestDownloadLimits(t *testing.T) {
 		{"/endless", download.Limits{Bytes: 1 << 60, Idle: time.Hour, Total: 20 * time.Millisecond}, "did not finish within"},
 		{"/silent", download.Limits{Bytes: 1 << 20, Idle: 20 * time.Millisecond, Total: time.Hour}, "nothing was received"},
 	} {
-		if err := download.Verified(io.Discard, s.URL+c.path, "", c.limits); err == nil || !strings.Contains(err.Error(), c.want) {
+		if err := download.Verified(t.Context(), io.Discard, s.URL+c.path, "", c.limits); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("got %v, want %s", err, c.want)
 		}
 	}

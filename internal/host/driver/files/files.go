@@ -4,6 +4,7 @@ package files
 
 import (
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -38,7 +39,8 @@ const (
 
 // A Driver manages files, directories, symbolic links and archives.
 type Driver struct {
-	originals     string // the directory for backups of existing files that the agent has taken over
+	ctx           context.Context // ends downloads and validate commands
+	originals     string          // the directory for backups of existing files that the agent has taken over
 	users, groups *passwd.Cache
 	buffer        []byte // reused for copying and hashing
 	pending       pendingSyncs
@@ -53,9 +55,15 @@ type Driver struct {
 // backup when it adopts a file, that is, takes over one that already exists.
 func New(originals string, users, groups *passwd.Cache) *Driver {
 	return &Driver{
-		originals: originals, users: users, groups: groups,
-		buffer: make([]byte, 64<<10), pending: pendingSyncs{},
+		ctx: context.Background(), originals: originals, users: users, groups: groups,
+		buffer: make([]byte, 64<<10),
 	}
+}
+
+// StopWith makes the driver give up downloads and validate commands when ctx ends, and returns the driver.
+func (p *Driver) StopWith(ctx context.Context) *Driver {
+	p.ctx = ctx
+	return p
 }
 
 // Expect sets the declaration that is about to be applied, and its template variables.
@@ -290,7 +298,7 @@ func (p *Driver) PutFile(f *resource.File, text string, adopt bool, current reso
 	hash := resource.Hash(text)
 	if f.URL != "" {
 		hash = resource.ChecksumHash(f.SHA256)
-		file.write = func(to *os.File) error { return download.Verified(to, f.URL, hash, download.DefaultLimits) }
+		file.write = func(to *os.File) error { return download.Verified(p.ctx, to, f.URL, hash, download.DefaultLimits) }
 	}
 	if current[resource.FieldContent] == hash && !mayHaveFormerWriter(dir, name, a) {
 		// The content is already right, so only the owner and mode need to be set.
@@ -299,7 +307,7 @@ func (p *Driver) PutFile(f *resource.File, text string, adopt bool, current reso
 	}
 	file.label = func(fd int) error { return inheritAttributes(dir, name, fd) }
 	if len(f.Validate) > 0 {
-		file.check = func(temp string) error { return runValidator(f, temp) }
+		file.check = func(temp string) error { return runValidator(p.ctx, f, temp) }
 	}
 	return p.writeAtomically(dir, name, f.Path, file)
 }
@@ -319,12 +327,12 @@ func mayHaveFormerWriter(dir int, name string, want safepath.Permissions) bool {
 
 // runValidator runs a file's validate command on the temporary copy. The output for a
 // secret file is dropped, because validators quote the lines that they reject.
-func runValidator(f *resource.File, temp string) error {
+func runValidator(ctx context.Context, f *resource.File, temp string) error {
 	command := make([]string, len(f.Validate))
 	for i, arg := range f.Validate {
 		command[i] = strings.ReplaceAll(arg, "%s", temp)
 	}
-	out, err := tool.Run(command, validateTimeout, nil)
+	out, err := tool.RunContext(ctx, command, validateTimeout, nil)
 	if err == nil {
 		return nil
 	}

@@ -18,7 +18,7 @@ import (
 // "restart" or "reload", and busMethod is the matching method of s.bus. After any job but a stop, runJob
 // returns an error unless the unit is running.
 func (s *Driver) runJob(name, verb string, busMethod func(context.Context, string, string, chan<- string) (int, error)) error {
-	ctx, cancel := context.WithTimeout(context.Background(), jobTimeout)
+	ctx, cancel := context.WithTimeout(cmp.Or(s.ctx, context.Background()), jobTimeout)
 	defer cancel()
 	if verb == "start" || verb == "restart" {
 		// Reset the unit's count of failures. They count toward its start limit, so systemd could otherwise
@@ -34,7 +34,7 @@ func (s *Driver) runJob(name, verb string, busMethod func(context.Context, strin
 	select {
 	case result = <-ended:
 	case <-ctx.Done():
-		return fmt.Errorf("%s: the %s job did not finish within %v; see systemctl list-jobs", name, verb, jobTimeout)
+		return s.unfinishedJobError(ctx, name, verb)
 	}
 	if verb == "stop" && result == "done" {
 		return nil
@@ -49,6 +49,18 @@ func (s *Driver) runJob(name, verb string, busMethod func(context.Context, strin
 		return nil
 	}
 	return u.jobError(name, verb, result)
+}
+
+// unfinishedJobError explains why runJob has stopped waiting for a job. ctx is the wait's context.
+func (s *Driver) unfinishedJobError(ctx context.Context, name, verb string) error {
+	if errors.Is(ctx.Err(), context.Canceled) {
+		return fmt.Errorf("%s: the agent no longer waits for its %s", name, verb)
+	}
+	if u, _ := s.readUnit(name); u != nil && u.isStarting() {
+		return fmt.Errorf("%s is still starting, since %s; if its program is meant to keep running, set Type=simple. See systemctl status %[1]s",
+			name, u.enteredAt.UTC().Format(time.RFC3339))
+	}
+	return fmt.Errorf("%s: the %s job did not finish within %v; see systemctl list-jobs", name, verb, jobTimeout)
 }
 
 // isStarting reports whether the commands that start a service are running.

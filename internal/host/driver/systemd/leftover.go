@@ -178,10 +178,5 @@ func (s *Driver) start(u *unit) error {
 	if u.lostDaemon || s.isStartOutdated(u) {
 		return s.runJob(u.id, "restart", s.bus.RestartUnitContext)
 	}
-	// The agent has already waited for this start. Waiting again would hold up every apply.
-	if u.isStarting() && time.Since(u.enteredAt) >= overdueAfter {
-		return fmt.Errorf("%s is still starting, since %s; if its program is meant to keep running, set Type=simple. See systemctl status %[1]s",
-			u.id, u.enteredAt.UTC().Format(time.RFC3339))
-	}
 	return s.runJob(u.id, "start", s.bus.StartUnitContext)
 }

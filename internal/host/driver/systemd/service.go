@@ -28,9 +28,6 @@ const (
 	// jobTimeout is the time limit for starting or stopping a unit. Most units have a
 	// shorter timeout of their own, which systemd reports.
 	jobTimeout = 10 * time.Minute
-	// overdueAfter is the age at which a start is no longer waited for. It is less than jobTimeout, because a
-	// unit begins to start some time after it is asked to.
-	overdueAfter = jobTimeout / 2
 	// startWatchTime is how long a unit is watched after it starts, since many programs
 	// fail right after starting.
 	startWatchTime = 500 * time.Millisecond
@@ -41,6 +38,7 @@ const (
 type Driver struct {
 	Remarks tool.Remarks // by unit
 
+	ctx context.Context // unless it is nil, it ends the wait for a job of systemd
 	bus *dbus.Conn
 	// loaded means that systemd is known to have loaded the current unit files. The driver tracks this
 	// itself, because systemd's NeedDaemonReload property misses a new drop-in directory.
@@ -55,6 +53,13 @@ const UnitDir = "/etc/systemd/system"
 
 // New returns a driver that connects to systemd when it first needs to.
 func New() *Driver { return &Driver{} }
+
+// StopWith makes the driver stop waiting for a unit when ctx ends, and returns the driver. systemd goes on
+// with the unit's job, until another job replaces it.
+func (s *Driver) StopWith(ctx context.Context) *Driver {
+	s.ctx = ctx
+	return s
+}
 
 // Expect sets the declaration that is about to be applied.
 func (s *Driver) Expect(d *resource.Declaration) { s.declared = d.Resources }
@@ -129,6 +134,7 @@ type unit struct {
 	file                  string   // UnitFileState, such as enabled or static
 	stale                 bool     // the unit's files have changed since systemd loaded them
 	canReload             bool
+	hasJob                bool   // a job is queued, such as a start that waits for another unit
 	lostDaemon            bool   // see hasLostDaemon
 	invocation            []byte // identifies the current run
 	serviceType, result   string
@@ -171,6 +177,9 @@ func (s *Driver) readUnit(name string) (*unit, error) {
 	u.accepts, _ = all["Accept"].(bool)
 	u.stale, _ = all["NeedDaemonReload"].(bool)
 	u.canReload, _ = all["CanReload"].(bool)
+	if job, _ := all["Job"].([]any); len(job) > 0 {
+		u.hasJob = job[0] != uint32(0) // the job's ID
+	}
 	u.invocation, _ = all["InvocationID"].([]byte)
 	u.wantedBy = dependents(all)
 	u.lostDaemon = hasLostDaemon(func(name string) string { return fmt.Sprint(all[name]) })
@@ -403,7 +412,7 @@ func (s *Driver) setState(name string, enabled, running bool) error {
 			return fmt.Errorf("systemd cannot start %s while %s is running; stop that first", name, holder.id)
 		}
 		return s.start(u)
-	case !running && u.hasProcesses():
+	case !running && (u.hasProcesses() || u.hasJob):
 		if err := s.runJob(name, "stop", s.bus.StopUnitContext); err != nil {
 			return err
 		}

@@ -1,0 +1,391 @@
+package agent
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"time"
+
+	"muster.internal/api/resource"
+)
+
+// An apply is a series of steps, each of which concerns one resource. It runs in turns, and the main loop
+// talks to the control plane between them. A step that is still waiting for a driver when its turn ends
+// becomes a job: the driver's call goes on, and the step is suspended until a later turn resumes it. Steps
+// run only within turns and one at a time, so the ledger has one writer.
+//
+// A job that is no longer wanted is withdrawn. Its call is canceled, and its step is never resumed. That
+// leaves the ledger as a kill of the agent would, from which every apply recovers. No other step touches
+// the resource until the call has ended, so a workload never counts as stopped while a start is pending.
+
+// TriggerJob means that a job's call has ended. An apply with this trigger is the next turn of the
+// unfinished apply, and reports that apply's trigger.
+const TriggerJob = "job"
+
+const (
+	// turnPatience is how long a turn waits for the drivers. Once that is used up, each further part of
+	// the declaration gets partPatience, so that its quick changes do not become jobs.
+	turnPatience = 3 * time.Second
+	partPatience = 250 * time.Millisecond
+	// closePatience is how long Jobs.Close waits for a canceled call.
+	closePatience = 5 * time.Second
+)
+
+// Uninterruptible lists the kinds of resource whose changes cannot be canceled, and are harmed by a reboot.
+var Uninterruptible = []resource.Kind{resource.KindPackage, resource.KindDisk, resource.KindPoolMember, resource.KindFormerMember}
+
+// ErrInProgress means that ApplyShared has not finished, because of a job. A full apply finishes the work.
+var ErrInProgress = errors.New("a job is in progress")
+
+// Jobs is what an agent remembers from one turn to the next. Nothing of it needs to survive the process.
+// The zero value is ready to use. It is not safe for concurrent use.
+type Jobs struct {
+	// Workers replaces the Resources that are passed to Apply. If it is nil, no step becomes a job.
+	Workers Workers
+
+	running    map[resource.Ref]*job
+	unfinished *applier // the apply that TriggerJob continues, or nil
+	generation int64    // of the declaration of the latest apply
+	// parts has the parts that each resource belongs to, or belonged to when it was last declared.
+	parts   map[resource.Ref][]*part
+	results map[resource.Ref]result
+}
+
+// A stage says what a step does to its resource. An apply runs the stages in this order.
+type stage int
+
+const (
+	stageRemove stage = iota
+	stageStopForUnmount
+	stageClaim
+	stageStop
+	stageApply
+	stageRemoveLast
+)
+
+// takesDown reports whether the stage handles dependents before what they depend on.
+func (s stage) takesDown() bool { return s != stageClaim && s != stageApply && s != stageRemoveLast }
+
+// hasLine reports whether the stage's result is the resource's line in the report.
+func (s stage) hasLine() bool { return s == stageRemove || s == stageApply || s == stageRemoveLast }
+
+// A stepID identifies a step of an apply.
+type stepID struct {
+	stage stage
+	ref   resource.Ref
+}
+
+// A job is a suspended step.
+type job struct {
+	stepID
+	lane        *lane
+	owner       *applier // the apply that began the step
+	goal        goal
+	since       time.Time
+	isWithdrawn bool
+}
+
+// describe says what the job is doing, and since when.
+func (j *job) describe() string {
+	return fmt.Sprintf("%s since %s UTC", j.lane.doing, j.since.UTC().Format(time.DateTime))
+}
+
+// withdraw cancels the job's call, unless the driver knows that this would do damage.
+func (j *job) withdraw() {
+	j.isWithdrawn = true
+	j.lane.worker.Cancel()
+}
+
+// A goal holds everything in a declaration that decides what a step does. It is zero if the resource is not declared.
+type goal struct {
+	resource *resource.Resource
+	text     string // the hash of a rendered template
+	restart  int64  // see resource.Workload.Restart
+	mayStart bool
+}
+
+func (a *applier) goalOf(ref resource.Ref) goal {
+	r := a.declared[ref]
+	g := goal{resource: r}
+	switch {
+	case r == nil:
+	case r.IsWorkload():
+		g.restart = a.lastRestartOf(ref).Restart
+		_, g.mayStart = a.exclusivity(r)
+	case r.File != nil && r.File.Template != "":
+		text, _ := r.File.Text(a.Names) // the step reports the error
+		g.text = resource.Hash(text)
+	}
+	return g
+}
+
+// A result is what the last finished step reported about a resource.
+type result struct {
+	goal       goal
+	generation int64
+	line       resource.Line
+}
+
+// IsDue reports whether the call of a job has ended, so that another turn is due.
+func (j *Jobs) IsDue() bool {
+	for _, job := range j.running {
+		if job.lane.worker.Wait(0) {
+			return true
+		}
+	}
+	return false
+}
+
+// Changing returns a resource of one of the given kinds that a job is changing, or "".
+func (j *Jobs) Changing(kinds ...resource.Kind) resource.Ref {
+	for _, ref := range slices.Sorted(maps.Keys(j.running)) {
+		if j.running[ref].lane.hasChanged && slices.Contains(kinds, ref.Kind()) {
+			return ref
+		}
+	}
+	return ""
+}
+
+// Close withdraws all jobs, and waits briefly for their calls to end.
+func (j *Jobs) Close() {
+	for _, job := range j.running {
+		job.withdraw()
+	}
+	for ref, job := range j.running {
+		job.lane.worker.Wait(closePatience / time.Duration(len(j.running)))
+		job.lane.abandon()
+		delete(j.running, ref)
+	}
+	j.unfinished = nil
+}
+
+// begin makes a the current apply, and withdraws the jobs that its declaration no longer asks for. An
+// expunged machine wants none.
+func (j *Jobs) begin(a *applier) {
+	a.finished = map[stepID]resource.Line{}
+	a.declared = make(map[resource.Ref]*resource.Resource, len(a.Declaration.Resources))
+	for i := range a.Declaration.Resources {
+		r := &a.Declaration.Resources[i]
+		a.declared[r.Ref()] = r
+	}
+	j.noteParts(a)
+	j.generation = a.Declaration.Generation
+	if j.results == nil {
+		j.results = map[resource.Ref]result{}
+	}
+	maps.DeleteFunc(j.results, func(ref resource.Ref, _ result) bool { return j.parts[ref] == nil })
+	for ref, job := range j.running {
+		if a.Trigger == TriggerCutOff || !reflect.DeepEqual(job.goal, a.goalOf(ref)) {
+			job.withdraw()
+		}
+	}
+}
+
+// restartStep makes the current apply begin its work on a resource anew, because something that the work
+// has already read is about to change. j may be nil.
+func (j *Jobs) restartStep(ref resource.Ref) {
+	if j == nil {
+		return
+	}
+	if job := j.running[ref]; job != nil && !job.stage.takesDown() {
+		job.withdraw()
+	}
+	if j.unfinished != nil {
+		delete(j.unfinished.finished, stepID{stageApply, ref})
+	}
+}
+
+// step calls do, which is the work of one stage on one resource, unless an earlier turn has done so. If
+// the work has not finished or must wait, the returned line has InProgress set. step returns the errors
+// of do, which are errors of the ledger.
+func (a *applier) step(s stage, ref resource.Ref, do func() (resource.Line, error)) (resource.Line, error) {
+	if a.Jobs == nil {
+		return do()
+	}
+	id := stepID{s, ref}
+	if line, isFinished := a.finished[id]; isFinished {
+		return line, nil
+	}
+	if line, isBehind := a.turn.inProgress[ref]; isBehind {
+		return line, nil // an earlier stage has not finished
+	}
+	job := a.Jobs.running[ref]
+	if job != nil && !job.isWithdrawn && job.stage > s {
+		return resource.Line{}, nil // the apply that began the job has been through this stage
+	}
+	obstacle := a.findObstacle(id)
+	if job == nil && obstacle != "" && !a.mayRevokeAccess(id) {
+		return a.await(id, obstacle), nil
+	}
+
+	line, err := a.advance(id, do)
+	if err != nil {
+		return line, err
+	}
+	if job := a.Jobs.running[ref]; job != nil {
+		return a.awaitJob(job), nil
+	}
+	if obstacle != "" && isFailedOrUnknown(line.Outcome) {
+		// The step has run ahead of its turn, which may be why it failed. It will be repeated.
+		delete(a.failures, ref)
+		return a.await(id, obstacle), nil
+	}
+	a.finished[id] = line
+	if s.hasLine() {
+		a.Jobs.results[ref] = result{a.goalOf(ref), a.Declaration.Generation, line}
+	}
+	return line, nil
+}
+
+// advance resumes the job of a step, or else begins the step. If the step has not finished when advance
+// returns, its resource has a job.
+func (a *applier) advance(id stepID, do func() (resource.Line, error)) (resource.Line, error) {
+	if a.Jobs.Workers == nil {
+		return do()
+	}
+	if job := a.Jobs.running[id.ref]; job != nil {
+		if job.stage != id.stage {
+			job.withdraw()
+		}
+		if !job.isWithdrawn {
+			return a.resume(job)
+		}
+		hasEnded, err := a.reap(job)
+		if !hasEnded {
+			return resource.Line{}, err
+		}
+	}
+
+	since := a.machine.Now()
+	if a.lane.run(do, a.deadlineFor(id)) {
+		return a.lane.line, a.lane.err
+	}
+	if a.Jobs.running == nil {
+		a.Jobs.running = map[resource.Ref]*job{}
+	}
+	a.Jobs.running[id.ref] = &job{stepID: id, lane: a.lane, owner: a, goal: a.goalOf(id.ref), since: since}
+	a.openLane()
+	return resource.Line{}, nil
+}
+
+// resume continues a job's step if its call has ended. The step belongs to the apply that began it, which
+// may be an earlier one.
+func (a *applier) resume(job *job) (resource.Line, error) {
+	if !job.lane.worker.Wait(0) {
+		return resource.Line{}, nil
+	}
+	// The step will sync the ledger, so the changes that other steps have recorded must be durable first.
+	// The drivers are not used again, because the job has outdated what they have cached.
+	if err := a.lane.close(); err != nil {
+		return resource.Line{}, err
+	}
+	job.owner.machine, job.owner.ledger = job.lane, a.ledger
+	isFinished := job.lane.resume(a.deadlineFor(job.stepID))
+	a.openLane()
+	if !isFinished {
+		return resource.Line{}, nil
+	}
+	delete(a.Jobs.running, job.ref)
+	a.inherit(job.owner, job.ref)
+	return job.lane.line, errors.Join(job.lane.err, job.lane.close())
+}
+
+// inherit copies what a step of an earlier apply has noted about its resource.
+func (a *applier) inherit(from *applier, ref resource.Ref) {
+	a.changed[ref] = from.changed[ref]
+	a.lacksDisk[ref], a.locked[ref] = from.lacksDisk[ref], from.locked[ref]
+	if outcome := from.failures[ref]; outcome != "" {
+		a.failures[ref] = outcome
+	}
+}
+
+// reap forgets a withdrawn job if its call has ended, and reports whether it has.
+func (a *applier) reap(job *job) (hasEnded bool, err error) {
+	if !job.lane.worker.Wait(0) {
+		return false, nil
+	}
+	delete(a.Jobs.running, job.ref)
+	if err := errors.Join(job.lane.close(), a.lane.close()); err != nil {
+		return false, err
+	}
+	a.openLane()
+	return true, nil
+}
+
+// openLane gives the apply new drivers.
+func (a *applier) openLane() {
+	a.lane = &lane{workers: a.Jobs.Workers, declaration: a.Declaration, names: a.Names}
+	a.machine = a.lane
+}
+
+// deadlineFor returns until when the turn waits for the drivers in the given step.
+func (a *applier) deadlineFor(id stepID) time.Time {
+	now := a.machine.Now()
+	if a.Trigger == TriggerCutOff || a.Trigger == triggerLeave {
+		return now.Add(time.Hour) // the machine has left its fleet, so nothing else needs the main loop
+	}
+	t := &a.turn
+	parts := a.Jobs.parts[id.ref]
+	isNewShare := !slices.Equal(parts, t.lastParts) || a.mayRevokeAccess(id)
+	if least := now.Add(partPatience); isNewShare && t.deadline.Before(least) {
+		t.deadline = least
+	}
+	t.lastParts = parts
+	if most := now.Add(turnPatience); t.deadline.After(most) { // the clock has been set back
+		t.deadline = most
+	}
+	return t.deadline
+}
+
+// beginTurn prepares a turn of the apply, which uses m unless there are Workers.
+func (a *applier) beginTurn(m Resources, ledger Ledger) error {
+	a.machine, a.ledger = m, ledger
+	if a.Jobs != nil && a.Jobs.Workers != nil {
+		a.openLane()
+	} else if reader, ok := m.(DeclarationReader); ok {
+		reader.Expect(a.Declaration, a.Names)
+	}
+	a.turn = turn{deadline: a.machine.Now().Add(turnPatience)}
+	if a.Jobs == nil {
+		return nil
+	}
+	for _, ref := range slices.Sorted(maps.Keys(a.Jobs.running)) {
+		job := a.Jobs.running[ref]
+		if !job.isWithdrawn {
+			continue
+		}
+		// A canceled call usually ends at once, and waiting for that saves a turn.
+		job.lane.worker.Wait(min(partPatience, a.turn.deadline.Sub(a.machine.Now())))
+		if _, err := a.reap(job); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// endTurn makes the turn's changes and their records durable, and releases its drivers.
+func (a *applier) endTurn() error {
+	err := a.sync()
+	if a.lane != nil {
+		err = errors.Join(err, a.lane.close())
+	}
+	return err
+}
+
+// reportStrayJobs withdraws the jobs for which the turn had no step, and adds their lines to the report.
+func (a *applier) reportStrayJobs() {
+	for _, ref := range slices.Sorted(maps.Keys(a.Jobs.running)) {
+		isReported := func(l resource.Line) bool { return l.Ref == ref && l.InProgress }
+		if slices.ContainsFunc(a.report.Lines, isReported) {
+			continue
+		}
+		job := a.Jobs.running[ref]
+		if _, hasStep := a.turn.inProgress[ref]; !hasStep {
+			job.withdraw()
+		}
+		a.report.Lines = slices.DeleteFunc(a.report.Lines, func(l resource.Line) bool { return l.Ref == ref })
+		a.report.Lines = append(a.report.Lines, a.awaitJob(job))
+	}
+}
