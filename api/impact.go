@@ -173,6 +173,7 @@ func ImpactKind(name string) string {
 type Effect struct {
 	Stops     []string     `json:"stops,omitempty"` // placements that stop, and keep their node and their data
 	Restarts  []string     `json:"restarts,omitempty"`
+	Changes   []string     `json:"changes,omitempty"` // placements that a rollout updates without restarting a workload
 	Moves     []ImpactMove `json:"moves,omitempty"`
 	Starts    []string     `json:"starts,omitempty"`    // new placements, which get no data from those that ended
 	Waits     []string     `json:"waits,omitempty"`     // placements that have to stop or leave, but cannot yet

@@ -10,23 +10,42 @@ import (
 
 // RestartInputs returns the template variables and the secrets whose change restarts a
 // placement of m. These are the variables and secrets used by a workload, a disk, the network, or a
-// resource that restarts or reloads a workload. Variables that are fixed for a placement, such as
-// placement.name, are omitted. Both lists are sorted.
-func (m *Module) RestartInputs() (variables, secrets []string) {
-	sample := m.sampleValues("sample-1", "1")
+// resource that restarts or reloads a workload. That may also be one of the given workloads of other
+// modules; see SampleWorkloads. Variables that are fixed for a placement, such as placement.name, are
+// omitted. Both lists are sorted.
+func (m *Module) RestartInputs(neighbors ...resource.Resource) (variables, secrets []string) {
+	return m.triggerInputs(neighbors, true)
+}
+
+// NeighborInputs is like RestartInputs, but returns only what restarts a placement of the other module.
+func (m *Module) NeighborInputs(other *Module) (variables, secrets []string) {
+	return m.triggerInputs(other.SampleWorkloads(), false)
+}
+
+// triggerInputs returns the variables and secrets of the resources of m whose change disrupts one of the
+// given workloads or, if includesOwn is set, m itself.
+func (m *Module) triggerInputs(neighbors []resource.Resource, includesOwn bool) (variables, secrets []string) {
 	var restarting []resource.Resource
 	for _, list := range m.ResourceLists() {
-		// Resources are matched by their Refs, which may contain variables, so fill in sample values.
-		filled, _ := Fill(list, sample) // cannot fail for a module that has passed Validate
-		filled = resource.WithMountTriggers(filled)
-		var triggers []resource.Ref
-		for i := range filled {
-			triggers = append(triggers, filled[i].Triggers()...)
+		filled := m.fillSample(list)
+		graph := resource.NewGraph(&resource.Declaration{Resources: slices.Concat(filled, neighbors)})
+		disruptive := map[resource.Ref]bool{}
+		for i := range neighbors {
+			for _, trigger := range graph.RestartOn(neighbors[i].Ref()) {
+				disruptive[trigger] = true
+			}
 		}
 		for i := range filled {
 			r := &filled[i]
 			isDisruptive := r.IsWorkload() || r.Disk != nil || r.Network != nil
-			if isDisruptive || slices.Contains(triggers, r.Ref()) {
+			if includesOwn && isDisruptive {
+				for _, ref := range append(graph.Triggers(r.Ref()), r.Ref()) {
+					disruptive[ref] = true
+				}
+			}
+		}
+		for i := range filled {
+			if disruptive[filled[i].Ref()] {
 				restarting = append(restarting, list[i])
 			}
 		}
@@ -34,6 +53,41 @@ func (m *Module) RestartInputs() (variables, secrets []string) {
 	// A module with only those resources yields their variables (Names) and their secrets.
 	part := Module{Resources: restarting}
 	return slices.DeleteFunc(part.Names(), isFixedForPlacement), part.Secrets()
+}
+
+// fillSample fills made-up values into a list of m's resources, whose Refs may contain variables.
+func (m *Module) fillSample(list []resource.Resource) []resource.Resource {
+	filled, _ := Fill(list, m.sampleValues(m.Name+"-1", "1")) // cannot fail for a module that has passed Validate
+	return filled
+}
+
+// SampleWorkloads returns the workloads of a made-up placement of m.
+func (m *Module) SampleWorkloads() []resource.Resource {
+	isOtherKind := func(r resource.Resource) bool { return !r.IsWorkload() }
+	return m.fillSample(slices.DeleteFunc(slices.Clone(m.Resources), isOtherKind))
+}
+
+// RestartsNeighbor reports whether an update from m to the version next restarts a placement of the other
+// module on the same node, for example because its container mounts a file of m.
+func (m *Module) RestartsNeighbor(next, other *Module) bool {
+	workloads := other.SampleWorkloads()
+	before := &resource.Declaration{Resources: slices.Concat(m.fillSample(m.Resources), workloads)}
+	after := &resource.Declaration{Resources: slices.Concat(next.fillSample(next.Resources), workloads)}
+	restarted := resource.Restarts(before, after, func(resource.Ref) bool { return true })
+	return slices.ContainsFunc(workloads, func(r resource.Resource) bool { return slices.Contains(restarted, r.Ref()) })
+}
+
+// CheckCycles reports the dependency cycles among the resources of m, which must have passed Validate.
+// It is for new versions only; see resource.Declaration.CheckCycles.
+func (m *Module) CheckCycles() (errs []resource.FieldError) {
+	for i, list := range m.ResourceLists() {
+		d := resource.Declaration{Resources: m.fillSample(list)}
+		for _, e := range d.CheckCycles() {
+			e.Field = ResourceListFields[i] + strings.TrimPrefix(e.Field, "resources")
+			errs = append(errs, e)
+		}
+	}
+	return errs
 }
 
 // isFixedForPlacement reports whether a template variable keeps its value while a placement runs.

@@ -58,37 +58,6 @@ type Mount struct {
 // IsVolume reports whether m mounts a named volume.
 func (m Mount) IsVolume() bool { return !path.IsAbs(m.Source) }
 
-// WithMountTriggers returns the resources with each container's RestartOn extended by the files, links and
-// archives that it mounts. The agent replaces those by renaming, and a running container keeps the
-// replaced one. The argument is not modified.
-func WithMountTriggers(all []Resource) []Resource {
-	if !slices.ContainsFunc(all, func(r Resource) bool { return r.Container != nil }) {
-		return all
-	}
-	all = slices.Clone(all)
-	for i := range all {
-		if all[i].Container == nil {
-			continue
-		}
-		c := *all[i].Container
-		for j := range all {
-			if c.mountsReplaceable(&all[j]) && !slices.Contains(c.RestartOn, all[j].Ref()) {
-				c.RestartOn = append(slices.Clip(c.RestartOn), all[j].Ref())
-			}
-		}
-		all[i].Container = &c
-	}
-	return all
-}
-
-// mountsReplaceable reports whether r is a file, link or archive, and c mounts its path or one below it.
-func (c *Container) mountsReplaceable(r *Resource) bool {
-	if r.File == nil && r.Symlink == nil && r.Archive == nil {
-		return false
-	}
-	return slices.ContainsFunc(c.Mounts, func(m Mount) bool { return strings.HasPrefix(m.Source+"/", r.Path()+"/") })
-}
-
 // A Port publishes a container port on the machine.
 type Port struct {
 	Host      int    `json:"host"`

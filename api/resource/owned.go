@@ -78,9 +78,11 @@ type Owned struct {
 	// Root identifies the root file system in which the resource was last applied. It is
 	// empty on a machine that does not boot from an image.
 	Root string `json:"root,omitempty"`
-	// RestartOn, ReloadOn and Position are copied from the declaration of a service or
-	// container, for use once it is no longer declared. Position is its place among the
-	// declaration's services and containers.
+	// Needs holds the resource's edges in the Graph, for use once it is no longer declared. Version
+	// 0.1.0 recorded none.
+	Needs []Ref `json:"needs,omitempty"`
+	// RestartOn, ReloadOn and Position are likewise recorded for a workload. Position is its place
+	// among the workloads, in the order in which they were applied.
 	RestartOn []Ref `json:"restart_on,omitempty"`
 	ReloadOn  []Ref `json:"reload_on,omitempty"`
 	Position  int   `json:"position,omitempty"`

@@ -40,6 +40,9 @@ func parse(source string, text []byte, remote bool) (Declaration, error) {
 		invalid = append(invalid, d.checkRemote()...)
 	}
 	errs = Combine(errs, invalid)
+	if len(errs) == 0 && !remote { // ParseRemote also sees stored declarations, so musterd checks new ones itself
+		errs = d.CheckCycles()
+	}
 	if len(errs) > 0 {
 		return Declaration{}, Locate(source, text, errs)
 	}

@@ -111,8 +111,8 @@ type Resource struct {
 	// Resolve settles a conflict between an adopted resource and its declaration. Until
 	// Resolve is set, the machine's version stays.
 	Resolve Resolution `json:"resolve,omitempty"`
-	// After lists earlier resources that must succeed before this one is applied. A
-	// path implicitly depends on its declared parent directories.
+	// After lists resources that must succeed before this one is applied. Graph adds the
+	// dependencies that need not be written.
 	After []Ref `json:"after,omitempty"`
 
 	// Stopped declares that a workload must not run, and must not start by itself. Exclusive
@@ -175,7 +175,7 @@ func (r *Resource) spec() spec {
 }
 
 // RemovalOrder lists every kind in the order in which the agent removes what is no longer
-// declared: workloads go before the things they need.
+// declared, wherever no dependency says otherwise. Workloads go first, whatever their kind.
 var RemovalOrder = []Kind{
 	KindVM, KindContainer, KindService, KindFile, KindSymlink, KindArchive, KindDirectory, KindUser, KindGroup,
 	KindDisk, KindPoolMember, KindFormerMember, KindNetwork, KindPackage, KindAction,
@@ -222,7 +222,7 @@ func (r *Resource) EachText(visit func(field string, text *string)) {
 // Stores returns the places where r keeps data.
 func (r *Resource) Stores() []Store { return r.spec().stores() }
 
-// RestartOn returns the resources whose change restarts r.
+// RestartOn returns the restart_on of r. Graph.RestartOn adds what is implied.
 func (r *Resource) RestartOn() (refs []Ref) {
 	if w, ok := r.spec().(restartable); ok {
 		refs, _ = w.triggers()
@@ -238,7 +238,7 @@ func (r *Resource) ReloadOn() (refs []Ref) {
 	return refs
 }
 
-// Triggers returns the resources whose change restarts or reloads r.
+// Triggers returns the restart_on and reload_on of r. Graph.Triggers adds what is implied.
 func (r *Resource) Triggers() []Ref { return slices.Concat(r.RestartOn(), r.ReloadOn()) }
 
 // IsWorkload reports whether r is a service, a container or a virtual machine.

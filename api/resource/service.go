@@ -15,8 +15,9 @@ type Service struct {
 	Enabled *bool  `json:"enabled,omitempty"` // start at boot; default true
 	Running *bool  `json:"running,omitempty"` // default true
 	// RestartOn lists resources that are applied before this service. If any of them changed, the
-	// service is restarted once, provided that it is running.
-	RestartOn []Ref `json:"restart_on,omitempty"`
+	// service is restarted once, provided that it is running. Its declared unit file and drop-ins
+	// count as listed, unless the list is empty rather than omitted.
+	RestartOn []Ref `json:"restart_on,omitzero"`
 	// ReloadOn is like RestartOn, but reloads the service. If both are due, it is only restarted.
 	ReloadOn []Ref `json:"reload_on,omitempty"`
 }

@@ -56,10 +56,10 @@ func TestUnknownResourceValidation(t *testing.T) {
 		`{"resources":[`:   "unexpected end",
 		`{"resources":[{"file":{"acl":1,"path":"/a","Path":"/b"}}]}`: "resources[0].file.Path: appears more than once",
 		`{"generation":1}`: "resources: is required",
-		`{"resources":[{"file":{"path":"/a"}},{"file":{"path":"/a","acl":1}}]}`:                 "resources[0] already declares file:/a",
-		`{"resources":[{"file":{"path":"/a","acl":1}},{"file":{"path":"/a/b"}}]}`:               "is below /a",
-		`{"resources":[{"package":{"name":"a"},"after":["tenant:b"]},{"tenant":{"name":"b"}}]}`: "is declared later",
-		`{"resources":[{"package":{"name":"a"},"after":["tenant:b"]}]}`:                         "invalid resource reference",
+		`{"resources":[{"file":{"path":"/a"}},{"file":{"path":"/a","acl":1}}]}`:                                       "resources[0] already declares file:/a",
+		`{"resources":[{"file":{"path":"/a","acl":1}},{"file":{"path":"/a/b"}}]}`:                                     "is below /a",
+		`{"resources":[{"package":{"name":"a"},"after":["tenant:b"]},{"tenant":{"name":"b"},"after":["package:a"]}]}`: "dependency cycle",
+		`{"resources":[{"package":{"name":"a"},"after":["tenant:b"]}]}`:                                               "invalid resource reference",
 		`{"resources":[{}]}`: "must have exactly one of",
 	} {
 		var d Declaration

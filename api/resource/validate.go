@@ -51,6 +51,10 @@ func (d *Declaration) validateResources() (errs []FieldError) {
 	}
 	earlier := make(map[Ref]int, len(d.Resources))
 	paths := d.indexPaths()
+	declared := make(map[Ref]bool, len(d.Resources))
+	for i := range d.Resources {
+		declared[d.Resources[i].Ref().withUnitName()] = true
+	}
 	for i := range d.Resources {
 		r := &d.Resources[i]
 		current = i
@@ -67,13 +71,16 @@ func (d *Declaration) validateResources() (errs []FieldError) {
 		} else if first := paths[r.Path()]; r.Path() != "" && first != i {
 			report(r.Kind().keyField(), "resources[%d] already uses this path", first)
 		}
-		d.checkRefs("after", r.After, earlier, report)
-		d.checkRefs(string(r.Kind())+".restart_on", r.RestartOn(), earlier, report)
-		d.checkRefs(string(r.Kind())+".reload_on", r.ReloadOn(), earlier, report)
+		d.checkRefs("after", r.After, declared, report)
+		d.checkRefs(string(r.Kind())+".restart_on", r.RestartOn(), declared, report)
+		d.checkRefs(string(r.Kind())+".reload_on", r.ReloadOn(), declared, report)
 		d.checkParents(i, paths, report)
 		earlier[ref] = i
 	}
-	return errs
+	if len(errs) > 0 {
+		return errs
+	}
+	return newWrittenGraph(d.Resources).cycleErrors(d)
 }
 
 // declarableKinds lists the kinds that an operator can declare, for an error.
@@ -88,26 +95,31 @@ func declarableKinds() string {
 	return strings.Join(names[:last], ", ") + " and " + names[last]
 }
 
-// checkRefs verifies that each of refs is a key of the map earlier, which holds the resources that
-// are declared before the one being validated. It also expands the names of services in refs to
+// checkRefs verifies that each of refs is declared. It also expands the names of services in refs to
 // full unit names.
-func (d *Declaration) checkRefs(field string, refs []Ref, earlier map[Ref]int, report reportFunc) {
+func (d *Declaration) checkRefs(field string, refs []Ref, declared map[Ref]bool, report reportFunc) {
 	for k, ref := range refs {
 		if ref.Kind() == KindService {
-			ref = NewRef(KindService, UnitName(ref.Key()))
+			ref = ref.withUnitName()
 			refs[k] = ref
 		}
-		if _, found := earlier[ref]; found {
+		if declared[ref] {
 			continue
 		}
-		if d.Find(ref) != nil {
-			report(field, "%s is declared later; move it before this resource", ref)
-		} else if err := ref.validate(); err != nil {
+		if err := ref.validate(); err != nil {
 			report(field, "%v", err)
 		} else {
 			report(field, "%s is not in this declaration", ref)
 		}
 	}
+}
+
+// withUnitName returns r with the full unit name, if r refers to a service.
+func (r Ref) withUnitName() Ref {
+	if r.Kind() != KindService {
+		return r
+	}
+	return NewRef(KindService, UnitName(r.Key()))
 }
 
 // indexPaths maps each declared path to the index of the first resource that uses it.
@@ -123,8 +135,8 @@ func (d *Declaration) indexPaths() map[string]int {
 }
 
 // checkParents compares resource i with the declared resources at its parent paths. The resource must
-// come after its directories, and must not be below a file or link. Below an absent directory, it
-// must be absent too and come first. paths is the result of indexPaths.
+// not be below a file or link. Below an absent directory, it must be absent too.
+// paths is the result of indexPaths.
 func (d *Declaration) checkParents(i int, paths map[string]int, report reportFunc) {
 	p := d.Resources[i].Path()
 	if !path.IsAbs(p) {
@@ -138,13 +150,11 @@ func (d *Declaration) checkParents(i int, paths map[string]int, report reportFun
 		child, parent := &d.Resources[i], &d.Resources[k]
 		switch {
 		case parent.Absent:
-			if !child.Absent || k < i {
-				report(child.Kind().keyField(), "is below %s, which resources[%d] declares absent; it must be absent too, and come first", dir, k)
+			if !child.Absent {
+				report(child.Kind().keyField(), "is below %s, which resources[%d] declares absent; it must be absent too", dir, k)
 			}
 		case parent.Kind().IsLeaf():
 			report(child.Kind().keyField(), "is below %s, which resources[%d] declares as a %s", dir, k, parent.Kind())
-		case k > i:
-			report(child.Kind().keyField(), "its directory %s is declared later, as resources[%d]; move the directory first", dir, k)
 		}
 	}
 }

@@ -119,12 +119,12 @@ func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 	}
 	w.RunsInstalledAgent = func() bool { return isRunningProgram(cmp.Or(tarballProgram(localUnitDir), installedProgram)) }
 	w.Root = initrd.RootID(e.linuxMachine().Root)
-	w.Declaration = e.linuxMachine().DataDisks.GuardDisks(w.Declaration)
 	if !w.DryRun {
 		if err := e.linuxMachine().DataDisks.MarkMountedDisks(w.Declaration); err != nil {
 			e.logf("cannot mark a disk as mounted, so its containers cannot start: %v", err)
 		}
 	}
+	w.Declaration = e.linuxMachine().DataDisks.GuardContainers(w.Declaration, s.ledger.Get)
 
 	r, err := agent.Apply(w, newAgentUpdater(drivers, s.path), s.ledger)
 	s.stateDisk = drivers.StateOn()

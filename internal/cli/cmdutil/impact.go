@@ -105,7 +105,7 @@ func (change Change) overridesBudget(p *changePreview) bool {
 func IsRoutine(p api.ImpactPreview) bool {
 	return len(p.Nodes)+len(p.Unchecked) == 0 && !slices.ContainsFunc(p.Modules, func(i api.Impact) bool {
 		e := i.Effect
-		return i.IsHarmful() || i.Ended+len(e.Stops)+len(e.Restarts)+len(e.Moves)+len(e.Waits) > 0
+		return i.IsHarmful() || i.Ended+len(e.Stops)+len(e.Restarts)+len(e.Changes)+len(e.Moves)+len(e.Waits) > 0
 	})
 }
 

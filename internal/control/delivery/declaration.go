@@ -42,6 +42,9 @@ func (op Operations) Declare(ctx context.Context, nodeID string, d resource.Decl
 	if err != nil {
 		return api.NodeDeclaration{}, err
 	}
+	if errs := d.CheckCycles(); len(errs) > 0 {
+		return api.NodeDeclaration{}, api.InvalidDocument("the declaration is not valid", errs)
+	}
 	node, err := op.nodes.LinkedNode(ctx, nodeID)
 	if err != nil {
 		return api.NodeDeclaration{}, err

@@ -201,6 +201,9 @@ func nextVersion(m module.Module, storedVersions []api.ModuleVersion) (numbered 
 // because anyone who can read a blueprint could read them.
 func checkModule(m module.Module) error {
 	errs := append(m.Validate(), checkSelectors(m)...)
+	if len(errs) == 0 {
+		errs = m.CheckCycles()
+	}
 	for k, list := range m.ResourceLists() {
 		for i := range list {
 			f := list[i].File

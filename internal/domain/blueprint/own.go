@@ -125,6 +125,7 @@ func Merge(moduleShare, directPart resource.Declaration, version int64) resource
 		positions[d.Resources[i].Ref()] = i
 	}
 	isMissing := func(ref resource.Ref) bool { _, found := positions[ref]; return !found }
+	directPart.Resources = resource.SortForDelivery(directPart.Resources)
 	for i := range directPart.Resources {
 		r := &directPart.Resources[i]
 		if k, isShared := positions[r.Ref()]; isShared {
@@ -138,7 +139,7 @@ func Merge(moduleShare, directPart resource.Declaration, version int64) resource
 			d.Resources = append(d.Resources, *r)
 		}
 	}
-	d.Resources = directoriesFirst(d.Resources, positions)
+	d.Resources = resource.SortForDelivery(d.Resources)
 	return d
 }
 

@@ -141,22 +141,20 @@ func RecordOf(disk *resource.DataDisk, diskRecords []api.NodeDisk) (found *api.N
 // removed resource, directly or not, are declared as stopped. Everything else stays, so that no
 // account or package is lost.
 func WithoutDisks(all []resource.Resource, disks []resource.Ref) (kept []resource.Resource, removed, stopped []resource.Ref) {
-	isOnDisk := func(path string) bool {
-		return slices.ContainsFunc(disks, func(disk resource.Ref) bool { return isWithin(path, disk.Key()) })
+	graph := resource.NewGraph(&resource.Declaration{Resources: all})
+	for i := range all {
+		if slices.ContainsFunc(disks, func(disk resource.Ref) bool { return isWithin(all[i].Path(), disk.Key()) }) {
+			removed = append(removed, all[i].Ref())
+		}
 	}
-	affected := map[resource.Ref]bool{}
-	isAffected := func(ref resource.Ref) bool { return affected[ref] }
+	isRemoved := func(ref resource.Ref) bool { return slices.Contains(removed, ref) }
 	kept = make([]resource.Resource, 0, len(all))
 	for _, r := range all {
 		ref := r.Ref()
-		if isOnDisk(r.Path()) {
-			affected[ref] = true
-			removed = append(removed, ref)
+		if isRemoved(ref) {
 			continue
 		}
-		dependencies := slices.Concat(r.After, r.Triggers())
-		if slices.ContainsFunc(dependencies, isAffected) || slices.ContainsFunc(usedPaths(&r), isOnDisk) {
-			affected[ref] = true
+		if slices.ContainsFunc(graph.Disks(ref), isRemoved) {
 			r = withoutRefs(r, removed)
 			if r.KeepsRunning() && !r.Absent {
 				r.Stopped = true
@@ -170,19 +168,6 @@ func WithoutDisks(all []resource.Resource, disks []resource.Ref) (kept []resourc
 
 func isWithin(path, dir string) bool { return strings.HasPrefix(path+"/", dir+"/") }
 
-// usedPaths returns the paths on the node that a container or a virtual machine needs.
-func usedPaths(r *resource.Resource) (all []string) {
-	if v := r.VM; v != nil {
-		return []string{v.Path(), v.UserDataFile, v.NetworkDataFile}
-	}
-	if r.Container != nil {
-		for _, mount := range r.Container.Mounts {
-			all = append(all, mount.Source)
-		}
-	}
-	return all
-}
-
 // withoutRefs returns a copy of r that refers to none of refs.
 func withoutRefs(r resource.Resource, refs []resource.Ref) resource.Resource {
 	r = r.Clone()
@@ -195,8 +180,11 @@ func withoutRefs(r resource.Resource, refs []resource.Ref) resource.Resource {
 	case r.VM != nil:
 		lists = append(lists, &r.VM.RestartOn)
 	}
+	isListed := func(ref resource.Ref) bool { return slices.Contains(refs, ref) }
 	for _, list := range lists {
-		*list = slices.DeleteFunc(*list, func(ref resource.Ref) bool { return slices.Contains(refs, ref) })
+		if len(*list) > 0 { // an empty restart_on has a meaning, so keep it, and make no new one
+			*list = append([]resource.Ref(nil), slices.DeleteFunc(*list, isListed)...)
+		}
 	}
 	return r
 }

@@ -21,7 +21,8 @@ func TestWithoutDisksStopsWhatDependsOnThem(t *testing.T) {
 - service: {name: reloads, reload_on: ["file:/srv/d/conf"]}
 - service: {name: follows}
   after: ["service:reads.service"]
-- service: {name: other}
+- service: {name: beside}
+- container: {name: other, image: i}
 - container: {name: mounts, image: i, mounts: [{source: /srv/d/c, target: /c}], restart_on: ["file:/srv/d/conf"]}
 - vm: {name: guest, cpus: 1, memory_mib: 128, directory: /srv/d, disks: [{name: root, size_mib: 16}], restart_on: ["file:/srv/d/conf"]}
 `))
@@ -30,12 +31,15 @@ func TestWithoutDisksStopsWhatDependsOnThem(t *testing.T) {
 	}
 	before, _ := json.Marshal(d)
 	kept, removed, stopped := blueprint.WithoutDisks(d.Resources, []resource.Ref{"disk:/srv/d"})
-	const want = "[disk:/srv/d file:/srv/d/conf] [service:reads.service service:reloads.service service:follows.service container:mounts vm:guest] 8"
+	const want = "[disk:/srv/d file:/srv/d/conf] [service:reads.service service:reloads.service service:follows.service service:beside.service container:mounts vm:guest] 9"
 	if got := fmt.Sprint(removed, stopped, len(kept)); got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 	if after, _ := json.Marshal(d); string(before) != string(after) {
 		t.Error("the original was modified")
+	}
+	if reads := kept[2].Service; reads.RestartOn != nil {
+		t.Errorf("%s has an empty restart_on, which opts out of restarts for its unit file; want none", reads.Name)
 	}
 	if err := (&resource.Declaration{Resources: kept}).ValidateForDelivery(); err != nil {
 		t.Errorf("the agent would reject the result: %v", err)

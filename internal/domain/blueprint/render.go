@@ -7,7 +7,6 @@ package blueprint
 import (
 	"cmp"
 	"fmt"
-	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -212,7 +211,7 @@ func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resour
 			}
 		}
 	}
-	d.Resources = directoriesFirst(d.Resources, positions)
+	d.Resources = resource.SortForDelivery(d.Resources)
 	limited, _ := d.WithoutRevoked(d.Revocations) // the list of the withheld access is not needed
 	return *limited, nil
 }
@@ -272,48 +271,6 @@ func runningRefs(all []resource.Resource) (refs []resource.Ref) {
 		}
 	}
 	return refs
-}
-
-// directoriesFirst moves directories and disks, with their dependencies, ahead of the resources
-// inside them, because the agent rejects a resource declared before its directory. The order is
-// otherwise unchanged. positions maps each resource to its index in all.
-func directoriesFirst(all []resource.Resource, positions map[resource.Ref]int) []resource.Resource {
-	directories := map[string]int{}
-	for i := range all {
-		if all[i].Kind().HoldsPaths() && !all[i].Absent {
-			directories[all[i].Path()] = i
-		}
-	}
-	if len(directories) == 0 {
-		return all
-	}
-	out, done := make([]resource.Resource, 0, len(all)), make([]bool, len(all))
-	var visit func(i int)
-	visit = func(i int) {
-		if done[i] {
-			return
-		}
-		done[i] = true
-		if p := all[i].Path(); path.IsAbs(p) {
-			for dir := path.Dir(p); dir != "/"; dir = path.Dir(dir) {
-				if k, found := directories[dir]; found {
-					visit(k)
-				}
-			}
-		}
-		for _, refs := range [][]resource.Ref{all[i].After, all[i].RestartOn(), all[i].ReloadOn()} {
-			for _, ref := range refs {
-				if k, found := positions[ref]; found {
-					visit(k)
-				}
-			}
-		}
-		out = append(out, all[i])
-	}
-	for i := range all {
-		visit(i)
-	}
-	return out
 }
 
 // sortedPlacements returns the node's running and paused placements in declaration order.

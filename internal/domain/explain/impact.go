@@ -117,6 +117,7 @@ var impactColumns = []struct {
 	{"Module", func(i api.Impact) string { return i.Module }},
 	{"Stops on", func(i api.Impact) string { return joinRepeated(i.Effect.Stops) }},
 	{"Restarts on", func(i api.Impact) string { return joinRepeated(i.Effect.Restarts) }},
+	{"Changes on", func(i api.Impact) string { return joinRepeated(i.Effect.Changes) }},
 	{"Moves", describeMoves},
 	{"Removed from", describeEnded},
 	{"Starts anew on", func(i api.Impact) string { return joinRepeated(i.Effect.Starts) }},

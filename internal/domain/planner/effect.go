@@ -19,6 +19,7 @@ const (
 	fateStays fate = iota
 	fateStops
 	fateRestarts
+	fateChanges // a rollout updates and verifies it, but none of its workloads restarts
 	fateMoves
 	fateEnds
 	fateWaits     // it has to stop, restart or move, but cannot yet
@@ -82,7 +83,7 @@ func (s *effectSum) add(n *node, pl *api.BlueprintPlacement, m *module.Module, e
 	if n.input != nil {
 		name = n.input.shortName()
 	}
-	if !pl.Declared() && (e.fate == fateStops || e.fate == fateRestarts) { // it is not running
+	if !pl.Declared() && slices.Contains([]fate{fateStops, fateRestarts, fateChanges}, e.fate) { // it is not running
 		e = effect{}
 	}
 	s.Total++
@@ -92,6 +93,8 @@ func (s *effectSum) add(n *node, pl *api.BlueprintPlacement, m *module.Module, e
 		sum.Stops = append(sum.Stops, name)
 	case fateRestarts:
 		sum.Restarts = append(sum.Restarts, name)
+	case fateChanges:
+		sum.Changes = append(sum.Changes, name)
 	case fateMoves:
 		sum.Moves = append(sum.Moves, api.ImpactMove{From: name, To: e.to})
 	case fateWaits:
@@ -154,7 +157,7 @@ func (s *effectSum) finish() api.Impact {
 	e.LastCopy = s.losesGuest || s.losesData && !s.hasCopy // a guest's local disks never have another copy
 	e.CopiesUnchecked = s.losesData && !e.LastCopy && !s.checksCopies
 	s.AbandonsData = s.AbandonsData || e.LastCopy && s.avoidable
-	for _, names := range [][]string{s.Nodes, e.Stops, e.Restarts, e.Waits, e.Unmanaged, e.Kept} {
+	for _, names := range [][]string{s.Nodes, e.Stops, e.Restarts, e.Changes, e.Waits, e.Unmanaged, e.Kept} {
 		slices.Sort(names)
 	}
 	slices.SortFunc(e.Moves, func(a, b api.ImpactMove) int { return cmp.Compare(a.From, b.From) })

@@ -61,7 +61,7 @@ func (c *batchCounter) addEstimates(in Input, impacts []api.Impact, isUnfinished
 	for _, impact := range impacts {
 		e, sizes := impact.Effect, c.sizes[impact.Module]
 		m := module.Find(in.Modules, impact.Module)
-		if m == nil || len(sizes) == 0 || len(e.Restarts)+len(e.Moves) == 0 {
+		if m == nil || len(sizes) == 0 || len(e.Restarts)+len(e.Changes)+len(e.Moves) == 0 {
 			continue
 		}
 		if p == nil {
@@ -69,7 +69,7 @@ func (c *batchCounter) addEstimates(in Input, impacts []api.Impact, isUnfinished
 		}
 		e.Estimate = &api.Estimate{Batches: len(sizes), BatchSize: slices.Max(sizes)}
 		if size := e.Estimate.BatchSize; isUnfinished {
-			left := len(e.Restarts) + len(e.Moves) + len(e.Waits)
+			left := len(e.Restarts) + len(e.Changes) + len(e.Moves) + len(e.Waits)
 			for _, started := range sizes {
 				left -= started
 			}

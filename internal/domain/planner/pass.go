@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 )
 
@@ -149,6 +150,8 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 type passMemory struct {
 	nodes  []node // the memory of plan.nodes
 	inputs map[versionKey]*moduleInputs
+	// versions holds the module versions for which inputs is valid. The inputs of each depend on all others.
+	versions map[versionKey]module.Module
 }
 
 // loadPlanIn is like loadPlan, but overwrites the plan that was last loaded in the same memory.
@@ -168,6 +171,9 @@ func loadPlanIn(memory *passMemory, in *Input, invalid *invalidDeclarations) *pl
 		awaitedNodes:  map[fenceWait]bool{},
 		inputs:        map[*module.Module]*moduleInputs{},
 		workloads:     map[[2]*module.Module]bool{},
+
+		sampleWorkloads: map[versionKey][]resource.Resource{},
+		neighborEffects: map[neighborKey]neighborEffect{},
 	}
 
 	// loadModules needs the rollouts, which say which version stays in use if the desired one is
@@ -177,7 +183,14 @@ func loadPlanIn(memory *passMemory, in *Input, invalid *invalidDeclarations) *pl
 	p.loadModules()
 	p.loadGuests()
 	p.loadNodes()
-	maps.DeleteFunc(memory.inputs, func(v versionKey, _ *moduleInputs) bool { return p.versions[v] == nil })
+	if !maps.EqualFunc(memory.versions, p.versions, func(old module.Module, m *module.Module) bool { return old.Equal(m) }) {
+		clear(memory.inputs)
+		clear(p.inputs)
+		memory.versions = map[versionKey]module.Module{}
+		for v, m := range p.versions {
+			memory.versions[v] = *m
+		}
+	}
 
 	// The addresses come first, because a node whose address is inside the overlay's network cannot join
 	// the overlay.

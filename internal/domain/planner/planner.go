@@ -34,6 +34,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 )
 
@@ -82,6 +83,9 @@ type plan struct {
 	groups     map[string][]api.GroupMember // member lists, by their digest
 	diskUses   map[diskUseKey]module.DiskUse
 	firstStart *api.Verification // shared by all placements created in this pass
+
+	sampleWorkloads map[versionKey][]resource.Resource
+	neighborEffects map[neighborKey]neighborEffect
 }
 
 // A versionKey identifies one version of a module.

@@ -84,6 +84,10 @@ type change struct {
 	replacedBy map[string]string // maps the ID of a placement to that of its replacement
 	final      *api.Blueprint    // the last blueprint of the simulation
 	abandoned  map[string]bool   // IDs of the placements that leave without their data
+
+	// What restartedByChange has found, by node, and its renderers of the first and the last blueprint.
+	restarted                 map[string]map[string]bool
+	renderBefore, renderAfter *blueprint.Renderer
 }
 
 // A placed is a placement with the ID of its node.
@@ -99,7 +103,13 @@ func (c *change) restartsReaders(m *module.Module) bool {
 	if c.Secret == "" && c.Hostname == "" {
 		return false
 	}
-	variables, secrets := m.RestartInputs()
+	var neighbors []resource.Resource
+	for i := range c.before.Modules {
+		if other := &c.before.Modules[i]; other.Name != m.Name {
+			neighbors = append(neighbors, other.SampleWorkloads()...)
+		}
+	}
+	variables, secrets := m.RestartInputs(neighbors...)
 	isMemberList := func(name string) bool {
 		_, _, isList := module.SplitListName(name)
 		return isList
@@ -137,8 +147,9 @@ func (c *change) ownReaders() (all []api.NodeImpact) {
 				readers = append(readers, n.Own[j].Ref())
 			}
 		}
-		for _, own := range resource.WithMountTriggers(n.Own) {
-			if slices.ContainsFunc(own.Triggers(), func(r resource.Ref) bool { return slices.Contains(readers, r) }) {
+		graph := resource.NewGraph(&resource.Declaration{Resources: n.Own})
+		for _, own := range n.Own {
+			if slices.ContainsFunc(graph.Triggers(own.Ref()), func(r resource.Ref) bool { return slices.Contains(readers, r) }) {
 				restarted = append(restarted, own.Ref())
 			}
 		}
@@ -396,10 +407,13 @@ func (c *change) plannedEffects() effectFunc {
 	}
 	disruptiveRequests := []api.PlacementRequest{api.RequestMove, api.RequestRestart, api.RequestStop}
 	return func(n *node, pl *api.BlueprintPlacement, m *module.Module) (e effect) {
+		final, remains := c.outcome[pl.ID]
 		if !c.concerns(n.planned.ID, pl) {
+			if c.editsOnly() && c.restartedByChange(n.planned.ID)[pl.ID] { // it is the neighbor of a changed placement
+				return effect{fate: fateRestarts, atOnce: c.Force || final.Since == pl.Since}
+			}
 			return e
 		}
-		final, remains := c.outcome[pl.ID]
 		next, replaced := c.outcome[c.replacedBy[pl.ID]]
 		switch {
 		case !remains && replaced && !c.abandoned[pl.ID]:
@@ -416,6 +430,10 @@ func (c *change) plannedEffects() effectFunc {
 			e.fate = fateStops
 		case final.Since != pl.Since && pl.Since > 0 && !replaced:
 			e.fate = fateRestarts
+			isEdit := c.editsOnly() && final.RestartedIn == pl.RestartedIn
+			if isEdit && !c.restartedByChange(n.planned.ID)[pl.ID] {
+				e.fate = fateChanges
+			}
 		case c.placements[pl.ID] && slices.Contains(disruptiveRequests, c.Request),
 			replaced,
 			c.Event == lifecycle.GracefulRemove,

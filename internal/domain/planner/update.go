@@ -237,7 +237,7 @@ func (p *plan) updateInPlace(mod *moduleState, r placementRef) {
 		p.reportRefusal(n.subjectOf(pl), nodeRejectsUpdate, pl.Name, n.title(), mod.desired.Version, reason)
 		return
 	}
-	s := stop{cause: cause, n: n, indexes: []int{r.at}}
+	s := stop{cause: cause, n: n, indexes: p.withRestartedNeighbors(n, r.at, mod.desired, mod.target.Secrets, pl.Inputs)}
 	if cause == forUpdate && !mod.isForced() && !p.isWithdrawalRunning(n, r.at, 0) {
 		// Probe the node only once all other checks have passed, so that a blocked rollout causes no probes.
 		s.ready = func() string {

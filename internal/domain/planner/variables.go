@@ -36,7 +36,7 @@ func (p *plan) inputsOf(m *module.Module) *moduleInputs {
 	key := versionKey{m.Name, m.Version}
 	inputs = p.memory.inputs[key]
 	if inputs == nil || !inputs.version.Equal(m) {
-		inputs = findInputs(*m)
+		inputs = findInputs(*m, p.workloadsBeside(m.Name))
 		p.memory.inputs[key] = inputs
 	}
 	p.inputs[m] = inputs
@@ -51,10 +51,10 @@ func (inputs *moduleInputs) occupancies() []module.Occupancy {
 	return inputs.occupies
 }
 
-// findInputs computes the inputs of a module version.
-func findInputs(m module.Module) *moduleInputs {
+// findInputs computes the inputs of a module version, given the workloads of all other modules.
+func findInputs(m module.Module, neighbors []resource.Resource) *moduleInputs {
 	inputs := &moduleInputs{requiredLabels: m.RequiredLabels(), version: m}
-	variables, secrets := m.RestartInputs()
+	variables, secrets := m.RestartInputs(neighbors...)
 	for _, name := range variables {
 		inputs.pinned = append(inputs.pinned, blueprint.InputKey(name))
 	}
@@ -205,7 +205,14 @@ func (p *plan) refreshInputs() {
 	}
 	for _, name := range sortedKeys(pinning) {
 		mod := p.moduleStates[name]
-		if !pinning[name] || mod == nil {
+		if mod == nil {
+			continue
+		}
+		hasInputs := func(r placementRef) bool {
+			_, pl := p.resolve(r)
+			return len(pl.Inputs) > 0 && pl.InDeclaration()
+		}
+		if !pinning[name] && !slices.ContainsFunc(mod.placements, hasInputs) {
 			continue
 		}
 		restarting := 0
@@ -258,9 +265,17 @@ func (p *plan) refreshPlacement(mod *moduleState, r placementRef, restarting *in
 	}
 	changed := ""
 	for _, name := range sortedKeys(inputs) {
-		if inputs[name] != pl.Inputs[name] {
+		if old, wasPinned := pl.Inputs[name]; wasPinned && inputs[name] != old {
 			changed += ", " + name
 		}
+	}
+	if changed == "" {
+		// Only the set of variables differs, because a neighbor has come or gone, or musterd was upgraded.
+		// The placement already runs with the current value of each new one.
+		n.editPlacement(r.at).Inputs = inputs
+		n.bumpGeneration()
+		p.reportDone(n.subjectOf(pl), inputsRecorded, pl.Name, n.title())
+		return
 	}
 	changed = strings.TrimPrefix(changed, ", ")
 	needsSlot := n.needsBudget(r.at) && !isUnverifiedRestart(pl) && !p.isWithdrawn(pl, api.WithdrawForRestart)
@@ -274,7 +289,7 @@ func (p *plan) refreshPlacement(mod *moduleState, r placementRef, restarting *in
 		w.reason = "waiting for restarted placements to be verified"
 	}
 	if w.reason == "" {
-		w = p.requestStop(stop{cause: cause, n: n, indexes: []int{r.at}})
+		w = p.requestStop(stop{cause: cause, n: n, indexes: p.withRestartedNeighbors(n, r.at, m, pl.Secrets, inputs)})
 	}
 	// The placement joins the batch if its restart proceeds, or only waits for its removal from DNS.
 	if needsSlot && (w.reason == "" || w.withdrawing) {

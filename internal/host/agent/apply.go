@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"path"
 	"slices"
 	"strings"
 	"time"
@@ -119,6 +118,7 @@ type applier struct {
 	Work
 	machine  Resources
 	ledger   Ledger
+	graph    *resource.Graph
 	report   resource.Report
 	unsynced int // number of ledger entries written since the last sync
 
@@ -152,13 +152,11 @@ type applier struct {
 }
 
 // Apply makes the machine match the declaration. It first removes resources that are no
-// longer declared, then processes the list in order. Each resource is read, changed if
+// longer declared, then processes the list in the order of its graph. Each resource is read, changed if
 // it differs, read back and recorded in the ledger of owned resources. A failure blocks
 // only its dependents. A ledger error aborts the apply and is returned, because a
 // change that cannot be recorded must not be made.
 func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
-	w.Declaration = new(*w.Declaration)
-	w.Declaration.Resources = resource.WithMountTriggers(w.Declaration.Resources)
 	a := &applier{
 		Work:      w,
 		machine:   m,
@@ -172,9 +170,10 @@ func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
 		absent:    map[resource.Ref]bool{},
 		stops:     map[resource.Ref]resource.Line{},
 	}
+	a.sortDeclaration()
 	a.report = resource.Report{Generation: w.Declaration.Generation, Trigger: w.Trigger, Started: m.Now(), Version: w.Version}
 	if reader, ok := m.(DeclarationReader); ok {
-		reader.Expect(w.Declaration, w.Names, a.mayChangePackage)
+		reader.Expect(a.Declaration, w.Names, a.mayChangePackage)
 	}
 	err := a.applyAll()
 	syncErr := a.sync() // also after a failure, to keep the record of what was done
@@ -213,8 +212,8 @@ func (a *applier) applyAll() error {
 	if err := a.stopDeclared(); err != nil {
 		return err
 	}
+	orderFailures := a.orderBoot() // before a service is enabled, so that no boot finds it without its disks
 
-	dirs := a.declaredDirectories()
 	a.report.Lines = slices.Grow(a.report.Lines, len(a.Declaration.Resources))
 	for i := range a.Declaration.Resources {
 		r := &a.Declaration.Resources[i]
@@ -225,7 +224,7 @@ func (a *applier) applyAll() error {
 		if r.IsWorkload() {
 			a.workloadCount++
 		}
-		if err := a.applyAndReport(r, ref, dirs); err != nil {
+		if err := a.applyAndReport(r, ref); err != nil {
 			return ledgerError(ref, err)
 		}
 	}
@@ -235,14 +234,15 @@ func (a *applier) applyAll() error {
 			return ledgerError(ref, err)
 		}
 	}
+	a.finishBootOrder(orderFailures)
 	return nil
 }
 
 // applyAndReport applies the declared resource r, whose reference is ref, and adds its line to the
-// report. dirs comes from declaredDirectories. It returns only errors of the ledger.
-func (a *applier) applyAndReport(r *resource.Resource, ref resource.Ref, dirs map[string]resource.Ref) error {
+// report. It returns only errors of the ledger.
+func (a *applier) applyAndReport(r *resource.Resource, ref resource.Ref) error {
 	entryBefore, _ := a.ledger.Get(ref)
-	line, err := a.applyGuarded(r, dirs)
+	line, err := a.applyGuarded(r)
 	if err != nil {
 		return err
 	}
@@ -311,42 +311,6 @@ func ledgerError(ref resource.Ref, err error) error {
 func (a *applier) firstFailed(refs []resource.Ref) (resource.Ref, bool) {
 	for _, ref := range refs {
 		if a.failures[ref] != "" {
-			return ref, true
-		}
-	}
-	return "", false
-}
-
-// declaredDirectories returns the declared directories, archives and disks, keyed by path.
-func (a *applier) declaredDirectories() map[string]resource.Ref {
-	dirs := map[string]resource.Ref{}
-	for i := range a.Declaration.Resources {
-		if r := &a.Declaration.Resources[i]; r.Kind().HoldsPaths() {
-			dirs[r.Path()] = r.Ref()
-		}
-	}
-	return dirs
-}
-
-// failedDependency returns an earlier resource that r depends on and that failed in this apply. r
-// depends on the resources in r.After, and on the declared directories above its path. dirs comes
-// from declaredDirectories.
-func (a *applier) failedDependency(r *resource.Resource, dirs map[string]resource.Ref) (resource.Ref, bool) {
-	if len(a.failures) == 0 {
-		return "", false
-	}
-	if ref, failed := a.firstFailed(r.After); failed {
-		return ref, true
-	}
-	p := r.Path()
-	if r.VM != nil {
-		p = r.VM.Path()
-	}
-	if p == "" {
-		return "", false
-	}
-	for dir := path.Dir(p); dir != "/"; dir = path.Dir(dir) {
-		if ref := dirs[dir]; a.failures[ref] != "" {
 			return ref, true
 		}
 	}
@@ -434,7 +398,8 @@ func (a *applier) claimResource(r *resource.Resource) (o resource.Owned, owned b
 		}
 	}
 	o.Applied = want
-	o.RestartOn, o.ReloadOn = r.RestartOn(), r.ReloadOn()
+	o.Needs = a.graph.Needs(o.Ref)
+	o.RestartOn, o.ReloadOn = a.graph.RestartOn(o.Ref), r.ReloadOn()
 	o.Exclusive = r.Exclusive
 	if r.Kind() == resource.KindAction {
 		return o, false, nil // an action is recorded in the ledger when it runs

@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"path"
@@ -102,27 +101,7 @@ func (a *applier) undeclared(all []resource.Owned) (gone []resource.Owned) {
 			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: reason})
 		}
 	}
-	slices.SortFunc(gone, func(x, y resource.Owned) int {
-		if x.Ref.Kind().IsPath() && y.Ref.Kind().IsPath() {
-			return comparePathRemovals(x, y)
-		}
-		return cmp.Or(
-			slices.Index(resource.RemovalOrder, x.Ref.Kind())-slices.Index(resource.RemovalOrder, y.Ref.Kind()),
-			activatorRank(y.Ref)-activatorRank(x.Ref),
-			y.Position-x.Position,                     // last declared first, because a workload may depend on earlier ones
-			strings.Compare(y.Ref.Key(), x.Ref.Key()), // deeper mount points first
-		)
-	})
-	return gone
-}
-
-// activatorRank returns 1 for a socket, timer or path unit, and 0 for anything else. Such a unit must
-// stop before the service that it activates.
-func activatorRank(ref resource.Ref) int {
-	if ref.Kind() == resource.KindService && slices.Contains([]string{".socket", ".timer", ".path"}, path.Ext(ref.Key())) {
-		return 1
-	}
-	return 0
+	return sortForRemoval(gone)
 }
 
 // findOwnedChild looks inside o, if that is a directory or archive to be deleted, for another path that

@@ -26,12 +26,12 @@ var agentService = resource.NewRef(resource.KindService, "muster-host.service")
 // applyResource makes one resource match its declaration. A failure of the resource
 // goes into the report; an error means that the ledger of owned resources could not be
 // written.
-func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.Ref) (resource.Line, error) {
+func (a *applier) applyResource(r *resource.Resource) (resource.Line, error) {
 	if r.Unknown != nil {
 		return failedLine("this version of muster-host does not support %s; update it", r.Unknown.Reason), nil
 	}
 	ref := r.Ref()
-	if dependency, blocked := a.failedDependency(r, dirs); blocked {
+	if dependency, blocked := a.blocker(ref); blocked {
 		if a.lacksDisk[dependency] {
 			a.lacksDisk[ref] = true
 			return a.haltDependent(r, dependency)
@@ -242,7 +242,7 @@ func sameEntry(x, y resource.Owned) bool {
 // start of this apply. finishWorkload updates the ledger entry o, and returns the given report line with
 // any restart or reload added.
 func (a *applier) finishWorkload(r *resource.Resource, o *resource.Owned, line resource.Line, stateBefore resource.State) (resource.Line, error) {
-	o.RestartOn, o.ReloadOn = r.RestartOn(), r.ReloadOn()
+	o.RestartOn, o.ReloadOn = a.graph.RestartOn(o.Ref), r.ReloadOn()
 	o.Position = a.workloadCount
 	recreated := r.Container != nil && !stateBefore.Satisfies(o.Applied)
 	if vm := r.VM; vm != nil {
@@ -279,7 +279,7 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 	if fields := resource.VMRestartFields(current, want); r.VM != nil && len(fields) > 0 && isRunning(current) {
 		line.Reason = "needs a restart of the guest to change " + strings.Join(fields, ", ")
 	}
-	if trigger, failed := a.firstFailed(r.Triggers()); failed && o.Pending {
+	if trigger, failed := a.firstFailed(a.graph.Triggers(o.Ref)); failed && o.Pending {
 		return unknownLine("not started: %s failed", trigger), nil
 	}
 
@@ -379,7 +379,7 @@ func (a *applier) expectsDifference(r *resource.Resource, o resource.Owned, want
 	case !maps.Equal(o.Applied, want):
 		return true // the declaration has changed
 	case r.IsWorkload():
-		return a.dueReaction(r, o) != noReaction || slices.ContainsFunc(r.After, a.hasChanged)
+		return a.dueReaction(r, o) != noReaction || slices.ContainsFunc(a.graph.Requires(o.Ref), a.hasChanged)
 	}
 	return false
 }

@@ -21,6 +21,9 @@ const onDisk = `resources:
   after: ["disk:/srv/d"]
 `
 
+// otherPart keeps the service "other" of onDisk from depending on the disk.
+var otherPart = []resource.Part{{ID: "other", Resources: []resource.Ref{"service:other.service"}}}
+
 // When a disk disappears, only the managed workloads that depend on it are stopped,
 // once. They restart when it returns, and no drift is reported however often this
 // happens.
@@ -31,6 +34,7 @@ func TestDiskDisappearsAndReturns(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	d.Parts = otherPart
 	apply := func(dry bool) string {
 		m.log, m.now = nil, m.now.Add(time.Minute)
 		r, err := Apply(Work{Declaration: &d, Trigger: TriggerDisk, DryRun: dry}, m, l)
@@ -81,8 +85,8 @@ func TestDiskDisappearsAndReturns(t *testing.T) {
 	// Removing the declaration unmounts the disk, unless another file system is mounted
 	// there.
 	d.Resources = []resource.Resource{}
-	check("removed", apply(false), "changed container:cc removed; changed service:other.service stopped; changed service:objects.service stopped; changed directory:/srv/d/objects removed; changed disk:/srv/d unmounted; "+
-		"remove container:cc, stop service:other.service, stop service:objects.service, remove directory:/srv/d/objects, remove disk:/srv/d")
+	check("removed", apply(false), "changed service:other.service stopped; changed container:cc removed; changed service:objects.service stopped; changed directory:/srv/d/objects removed; changed disk:/srv/d unmounted; "+
+		"stop service:other.service, remove container:cc, stop service:objects.service, remove directory:/srv/d/objects, remove disk:/srv/d")
 }
 
 // A disk that is already mounted with the declared ID is owned by the agent. A
@@ -138,7 +142,7 @@ func TestOtherMountBlocksDependents(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		d.Resources[0].Adopt = adopt
+		d.Parts, d.Resources[0].Adopt = otherPart, adopt
 		m, l := newFake(), newLedger(&powerSupply{1 << 30})
 		m.resources["disk:/srv/d"] = resource.State{"type": "disk", "id": "x", "identity": "wwn 2", "filesystem": "ext4"}
 		r, err := Apply(Work{Declaration: &d}, m, l)
@@ -161,6 +165,7 @@ func TestLockedDisk(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	d.Parts = otherPart
 	apply := func(want resource.Outcome, wantLocked int, wantLog string) {
 		t.Helper()
 		m.log = nil

@@ -93,13 +93,13 @@ func (a *applier) exclusivity(r *resource.Resource) (exclusive, mayStart bool) {
 
 // applyGuarded applies r with applyResource, unless r is a workload that must not run now. That is the
 // case if r is declared as stopped, or belongs to exclusive placements that may not start yet.
-func (a *applier) applyGuarded(r *resource.Resource, dirs map[string]resource.Ref) (resource.Line, error) {
+func (a *applier) applyGuarded(r *resource.Resource) (resource.Line, error) {
 	if r.Stopped {
 		return a.applyStopped(r)
 	}
 	exclusive, mayStart := a.exclusivity(r)
 	if !exclusive {
-		return a.applyResource(r, dirs)
+		return a.applyResource(r)
 	}
 	o, known := a.ledger.Get(r.Ref())
 	// The agent may change the workload's settings, unless it merely found the workload as declared,
@@ -115,7 +115,7 @@ func (a *applier) applyGuarded(r *resource.Resource, dirs map[string]resource.Re
 		r = withoutAutostart(r)
 	}
 	if mayStart {
-		return a.applyResource(r, dirs)
+		return a.applyResource(r)
 	}
 	if !managed || r.Container == nil || o.Applied[resource.FieldRestart] == neverRestart {
 		return unknownLine(reasonMayBeReplaced), nil

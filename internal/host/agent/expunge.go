@@ -3,7 +3,6 @@ package agent
 import (
 	"cmp"
 	"errors"
-	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -130,27 +129,21 @@ func (n *node) stopWork() {
 // machine enrolls again. Ledger errors do not prevent anything from stopping.
 func (a *applier) stopAll() (err error) {
 	handled := map[resource.Ref]bool{agentService: true}
-	// Workloads stop in the reverse of their declared order, because each may depend on earlier ones.
-	// Services stop last, because the container runtime and libvirt are services too.
-	all := a.ledger.All()
-	slices.SortStableFunc(all, func(x, y resource.Owned) int { return y.Position - x.Position })
-	for _, kind := range []resource.Kind{resource.KindVM, resource.KindContainer, resource.KindService} {
-		for _, o := range all {
-			if o.Ref.Kind() != kind || o.Local || o.Ref == agentService {
-				continue
-			}
-			mayBeActive := isActive(o.Applied) || kind == resource.KindVM
-			if !mayBeActive || !startedByAgent(o) {
-				continue
-			}
-			line := a.stopWorkload(o)
-			line.Ref = o.Ref
-			handled[o.Ref] = true
-			a.report.Lines = append(a.report.Lines, line)
-			if !o.Halted {
-				o.Halted = true // so that a later apply does not mistake the stop for drift
-				err = errors.Join(err, a.record(o))
-			}
+	for _, o := range sortForRemoval(a.ledger.All()) {
+		if !o.Ref.Kind().IsWorkload() || o.Local || o.Ref == agentService {
+			continue
+		}
+		mayBeActive := isActive(o.Applied) || o.Ref.Kind() == resource.KindVM
+		if !mayBeActive || !startedByAgent(o) {
+			continue
+		}
+		line := a.stopWorkload(o)
+		line.Ref = o.Ref
+		handled[o.Ref] = true
+		a.report.Lines = append(a.report.Lines, line)
+		if !o.Halted {
+			o.Halted = true // so that a later apply does not mistake the stop for drift
+			err = errors.Join(err, a.record(o))
 		}
 	}
 	a.reportStillActive(handled)

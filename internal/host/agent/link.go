@@ -279,14 +279,6 @@ func (n *node) scheduleReconcile() {
 // confirm the declaration by reaching the control plane.
 func (n *node) apply(trigger string) {
 	d := n.declarationToApply()
-	// After a boot, the root file system may be new and have no network configuration yet. The
-	// network resource is then applied first, unless it is declared to come after other resources. In a
-	// revert it is always applied first.
-	network := d.Find(resource.NetworkRef)
-	networkMayGoFirst := network != nil && len(network.After) == 0
-	if trigger == resource.TriggerRevert || (trigger == triggerStart && networkMayGoFirst) {
-		d = withNetworkFirst(d)
-	}
 	if pending := n.state.PendingConfirm; pending != nil && d.Confirm == "" {
 		// Setting Confirm on a copy of the declaration makes the agent open a new connection to the control
 		// plane. The old connection would prove nothing, because it may survive a change that blocks new ones.

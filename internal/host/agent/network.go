@@ -2,7 +2,6 @@ package agent
 
 import (
 	"cmp"
-	"slices"
 	"time"
 
 	"muster.internal/api/resource"
@@ -35,16 +34,4 @@ func (h PersistedState) unappliedNetwork(r resource.Report) (resource.Line, bool
 		}
 	}
 	return resource.Line{}, false
-}
-
-// withNetworkFirst returns d with its network at the front. Until the network is up, any resource that
-// downloads something would fail, and only after its timeout.
-func withNetworkFirst(d *resource.Declaration) *resource.Declaration {
-	i := slices.IndexFunc(d.Resources, func(r resource.Resource) bool { return r.Network != nil })
-	if i <= 0 {
-		return d
-	}
-	sorted := *d
-	sorted.Resources = slices.Concat(d.Resources[i:i+1], d.Resources[:i], d.Resources[i+1:])
-	return &sorted
 }

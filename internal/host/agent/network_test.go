@@ -110,23 +110,3 @@ func TestFailedRevertOfNetworkIsRetriedSoon(t *testing.T) {
 		t.Errorf("no second attempt within 3 minutes:\n%s", log)
 	}
 }
-
-// An orderedLink records the first resource of each apply, by trigger.
-type orderedLink struct {
-	*fakeLink
-	first map[string]resource.Ref
-}
-
-func (l orderedLink) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
-	l.first[trigger] = d.Resources[0].Ref()
-	return resource.Report{Lines: []resource.Line{{Ref: resource.NetworkRef, Outcome: resource.OutcomeFailed}}}, nil
-}
-
-func TestStartAndRevertBeginWithTheNetwork(t *testing.T) {
-	l := orderedLink{newFakeLink(serving(withNetwork(2, 9000))), map[string]resource.Ref{}}
-	l.saved = stateWith(withNetwork(1, 1500))
-	l.saved.PendingConfirm = nil
-	if runAgent(l); l.first[triggerStart] != resource.NetworkRef || l.first[resource.TriggerRevert] != resource.NetworkRef {
-		t.Errorf("the applies began with %v", l.first)
-	}
-}

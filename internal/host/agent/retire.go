@@ -28,8 +28,6 @@ var (
 	}
 	// resolverFiles configure name resolution, and any program may read them.
 	resolverFiles = []string{"/etc/resolv.conf", "/etc/hosts"}
-	// networkServices holds prefixes of the names of the services that read networkPaths.
-	networkServices = []string{"systemd-networkd", "systemd-resolved", "NetworkManager", "networking", "wg-quick@", "openvpn"}
 )
 
 // findDeferred returns the resources that a retiring agent releases only after its final report. These
@@ -90,7 +88,7 @@ func configuresNetwork(ref resource.Ref) bool {
 	case kind.IsPath():
 		return slices.ContainsFunc(networkPaths, keyHasPrefix)
 	case kind == resource.KindService:
-		return slices.ContainsFunc(networkServices, keyHasPrefix)
+		return ref.ConfiguresNetwork()
 	}
 	return ref == resource.NetworkRef
 }

@@ -16,18 +16,21 @@ import (
 const reasonNotOurs = "still running or enabled, and the agent stops only what it has created or adopted; " +
 	"stop and disable it, or declare it in an each_node module if it must keep running"
 
-// stopDeclared stops the workloads that are declared as stopped. It goes through them in reverse order,
-// because a workload may depend on earlier ones. It runs before the other changes, so that installing a
-// package cannot start one of them.
+// stopDeclared stops the workloads that are declared as stopped, each before those that it depends on. It
+// runs before the other changes, so that installing a package cannot start one of them.
 func (a *applier) stopDeclared() error {
-	for i := range slices.Backward(a.Declaration.Resources) {
+	var stopped []resource.Owned
+	for i := range a.Declaration.Resources {
 		if r := &a.Declaration.Resources[i]; r.Stopped {
-			line, err := a.applyStopped(r)
-			if err != nil {
-				return ledgerError(r.Ref(), err)
-			}
-			a.stops[r.Ref()] = line
+			stopped = append(stopped, resource.Owned{Ref: r.Ref(), Needs: a.graph.Upstream(r.Ref()), Position: i})
 		}
+	}
+	for _, o := range sortForRemoval(stopped) {
+		line, err := a.applyStopped(a.Declaration.Find(o.Ref))
+		if err != nil {
+			return ledgerError(o.Ref, err)
+		}
+		a.stops[o.Ref] = line
 	}
 	return nil
 }
@@ -195,14 +198,17 @@ func (a *applier) removeExclusive(o resource.Owned) (resource.Line, error) {
 	return line, err
 }
 
-// noteDeclared updates o, the ledger entry of resource r, to match r's declaration. It records whether r
-// is exclusive, and clears Stopped and GivenUp if r is no longer declared as stopped.
+// noteDeclared updates o, the ledger entry of resource r, to match r's declaration. It records what r
+// needs and whether it is exclusive, and clears Stopped and GivenUp if r is no longer declared as stopped.
 func (a *applier) noteDeclared(r *resource.Resource, o resource.Owned) error {
 	exclusive := r.Exclusive || (a.Local && o.Exclusive) // a local apply cannot make a workload non-exclusive
 	stopped, givenUp := o.Stopped && r.Stopped, o.GivenUp && r.Stopped
-	if o.Exclusive == exclusive && o.Stopped == stopped && o.GivenUp == givenUp {
+	needs := a.graph.Needs(o.Ref)
+	hasSameFlags := o.Exclusive == exclusive && o.Stopped == stopped && o.GivenUp == givenUp
+	if hasSameFlags && slices.Equal(o.Needs, needs) {
 		return nil
 	}
+	o.Needs = needs
 	o.Exclusive, o.Stopped, o.GivenUp = exclusive, stopped, givenUp
 	return a.record(o)
 }

@@ -10,7 +10,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A trigger is a resource that a workload (a service or container) names in restart_on or reload_on.
+// A trigger is a resource that a workload (a service or container) names in restart_on or reload_on,
+// or that resource.Graph adds to its restart_on.
 // The ledger is the agent's durable record of the resources that it manages. For each of the two lists, a
 // workload's ledger entry holds a digest of the triggers as they were at its last start or reload.
 
@@ -86,7 +87,7 @@ func (a *applier) indexDependents() {
 	}
 	for i := range a.Declaration.Resources {
 		if r := &a.Declaration.Resources[i]; r.IsWorkload() {
-			add(r.Ref(), restart, r.RestartOn())
+			add(r.Ref(), restart, a.graph.RestartOn(r.Ref()))
 			add(r.Ref(), reload, r.ReloadOn())
 		}
 	}
@@ -108,12 +109,24 @@ func (a *applier) dueReaction(r *resource.Resource, o resource.Owned) reaction {
 		return digest != a.triggerDigest(triggers) && slices.ContainsFunc(triggers, a.wasModified)
 	}
 	switch {
-	case isDue(r.RestartOn(), o.RestartDigest), a.isRestartRequested(o):
+	case isDue(a.digestedTriggers(r), o.RestartDigest), a.isRestartRequested(o):
+		return restart
+	case slices.ContainsFunc(a.graph.RestartOn(o.Ref), a.hasChanged):
 		return restart
 	case isDue(r.ReloadOn(), o.ReloadDigest):
 		return reload
 	}
 	return noReaction
+}
+
+// digestedTriggers returns the resources that the RestartDigest of workload r covers. It leaves out the unit
+// files that a service does not name, as version 0.1.0 did, so that upgrading the agent restarts nothing.
+// markDependents alone makes sure that their changes are not missed.
+func (a *applier) digestedTriggers(r *resource.Resource) []resource.Ref {
+	if r.Service != nil {
+		return r.RestartOn()
+	}
+	return a.graph.RestartOn(r.Ref())
 }
 
 // isRestartRequested reports whether an operator has asked to restart the placement of the workload o,
@@ -177,7 +190,7 @@ func (a *applier) triggerDigest(triggers []resource.Ref) string {
 // markLoaded records in the ledger entry o that workload r needs no restart or reload, because it runs
 // with the current state of the resources in its restart_on and reload_on.
 func (a *applier) markLoaded(r *resource.Resource, o *resource.Owned) {
-	o.RestartDigest = a.triggerDigest(r.RestartOn())
+	o.RestartDigest = a.triggerDigest(a.digestedTriggers(r))
 	o.ReloadDigest = a.triggerDigest(r.ReloadOn())
 	o.OutdatedInstance = ""
 	o.Restarted = max(o.Restarted, a.lastRestartOf(o.Ref).Restart)
@@ -189,7 +202,8 @@ func (a *applier) markLoaded(r *resource.Resource, o *resource.Owned) {
 func (a *applier) loadTriggers(r *resource.Resource, o *resource.Owned, current resource.State) (resource.Line, error) {
 	due := a.dueReaction(r, *o)
 	instance := current[resource.FieldInstance]
-	restartedManually := o.OutdatedInstance != "" && o.OutdatedInstance != instance && !slices.ContainsFunc(r.Triggers(), a.hasChanged)
+	triggers := a.graph.Triggers(o.Ref)
+	restartedManually := o.OutdatedInstance != "" && o.OutdatedInstance != instance && !slices.ContainsFunc(triggers, a.hasChanged)
 	if due == noReaction || restartedManually {
 		a.markLoaded(r, o)
 		return resource.Line{}, nil
@@ -204,7 +218,7 @@ func (a *applier) loadTriggers(r *resource.Resource, o *resource.Owned, current 
 			"set \"adopt\": true, or restart it yourself", due, cause, r.Kind())
 		return resource.Line{Outcome: resource.OutcomeKept, Reason: reason}, nil
 	}
-	if trigger, failed := a.firstFailed(r.Triggers()); failed {
+	if trigger, failed := a.firstFailed(triggers); failed {
 		return unknownLine("%s postponed: %s failed", due, trigger), nil
 	}
 	line, err := a.react(o.Ref, due)

@@ -188,6 +188,7 @@ type Resources struct {
 
 var (
 	_ agent.Resources         = (*Resources)(nil)
+	_ agent.BootOrderer       = (*Resources)(nil)
 	_ agent.DeclarationReader = (*Resources)(nil)
 	_ agent.KeyRestorer       = (*Resources)(nil)
 	_ agent.PackageMarker     = (*Resources)(nil)
@@ -271,6 +272,11 @@ func (m *Resources) Expect(d *resource.Declaration, names map[string]string, may
 	m.packages.Expect(d, mayChange)
 	m.accounts.Expect(d)
 	m.guests.declaration = d
+}
+
+// OrderBoot implements agent.BootOrderer.
+func (m *Resources) OrderBoot(units map[string]*agent.BootOrder) map[string]error {
+	return m.services.OrderBoot(units)
 }
 
 // RestoreKeys implements agent.KeyRestorer.

@@ -193,6 +193,7 @@ resources:
   after: ["package:nftables", "package:postgresql-17", "file:/etc/patroni/firewall", "file:/etc/patroni/etcd"]
 - service:
     name: patroni # discovers etcd members itself, so it needs no restart when they change
+    restart_on: [] # a restart of the primary is a failover, so a new drop-in waits for the next start
   after: ["package:postgresql-17", "package:python3-etcd", "package:patroni", "file:/etc/patroni/config.yml", "file:/etc/patroni/members", "file:/etc/patroni/access", "file:/etc/patroni/replica.py", "service:postgres-firewall", "service:postgres-certificate"]
 - service:
     name: postgres-access

@@ -1,0 +1,57 @@
+package storage
+
+import (
+	"fmt"
+	"os"
+	"testing"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/hardware"
+)
+
+func TestGuardContainers(t *testing.T) {
+	const id = dataID + "a"
+	for name, c := range map[string]struct {
+		source               string
+		applied              string // the image with which the container runs, without a guard
+		isMounted, isGuarded bool
+	}{
+		"on the disk":                    {"/srv/d", "", true, true},
+		"above the disk":                 {"/srv", "", true, true},
+		"beside the disk":                {"/srv/data", "", true, false},
+		"created by an earlier version":  {"/srv", "i", true, false},
+		"the same, and recreated anyway": {"/srv", "older", true, true},
+		"the same, without its disk":     {"/srv", "i", false, true},
+	} {
+		d, err := resource.Parse("d", []byte(`resources:
+- disk: {id: `+id+`, identity: wwn 1, path: /srv/d, filesystem: xfs}
+- container: {name: cc, image: i, mounts: [{source: `+c.source+`, target: /data}]}
+`))
+		if err != nil {
+			t.Fatal(err)
+		}
+		m := &DataDisks{System: &hardware.System{Run: t.TempDir()}}
+		if c.isMounted {
+			if err := os.MkdirAll(m.mountedMark(id), 0o755); err != nil {
+				t.Fatal(err)
+			}
+		}
+		var o resource.Owned
+		if c.applied != "" {
+			running := *d.Resources[1].Container
+			running.Image = c.applied
+			o.Applied = running.State(true)
+		}
+		before := fmt.Sprint(d.Digests())
+		for _, when := range []string{"first", "second"} {
+			guarded := m.GuardContainers(&d, func(resource.Ref) (resource.Owned, bool) { return o, true }).Resources[1].Container
+			if got := len(guarded.Mounts) == 2; got != c.isGuarded {
+				t.Errorf("%s: at the %s apply, guarded = %t, want %t", name, when, got, c.isGuarded)
+			}
+			o.Applied = guarded.State(true)
+		}
+		if fmt.Sprint(d.Digests()) != before {
+			t.Errorf("%s: the original declaration changed", name)
+		}
+	}
+}
