@@ -38,13 +38,13 @@ func newAgentUpdater(drivers *driver.Resources, dir string) *agentUpdater {
 }
 
 // Expect implements agent.DeclarationReader.
-func (u *agentUpdater) Expect(d *resource.Declaration, names map[string]string, mayChange func(*resource.Resource) bool) {
+func (u *agentUpdater) Expect(d *resource.Declaration, names map[string]string) {
 	for i := range d.Resources {
 		if r := &d.Resources[i]; r.Package != nil && r.Ref() == resource.AgentPackage {
 			u.declared = r.Package.Version
 		}
 	}
-	u.Resources.Expect(d, names, mayChange)
+	u.Resources.Expect(d, names)
 }
 
 // Read returns the current state of a resource. For the agent's package, it reports the declared version if
@@ -62,24 +62,30 @@ func (u *agentUpdater) Read(ref resource.Ref) (resource.State, error) {
 
 func (u *agentUpdater) Create(r *resource.Resource, text string) error { return u.Update(r, text, nil) }
 
-// Update changes a resource to match its declaration. It installs the agent's package from the control plane,
-// and turns to the machine's package sources only if the control plane says that it lacks that version.
-// Otherwise an outage, or someone who blocks the connection, would decide which file is installed.
+// Update changes a resource to match its declaration.
 func (u *agentUpdater) Update(r *resource.Resource, text string, current resource.State) error {
 	if startsDocker(r) {
 		if err := checkDockerRange(u.dir); err != nil {
 			return err
 		}
 	}
-	if r.Ref() != resource.AgentPackage || r.Package.Version == "" {
-		return u.Resources.Update(r, text, current)
+	return u.Resources.Update(r, text, current)
+}
+
+// ChangePackages changes a batch of packages. It installs the agent's package from the control plane,
+// and turns to the machine's package sources only if the control plane says that it lacks that version.
+// Otherwise an outage, or someone who blocks the connection, would decide which file is installed.
+func (u *agentUpdater) ChangePackages(batch, optional []*resource.Resource) error {
+	r := batch[0] // the agent's package is always alone in its batch
+	if r.Ref() != resource.AgentPackage || r.Absent || r.Package.Version == "" {
+		return u.Resources.ChangePackages(batch, optional)
 	}
 	ref := api.PackageRef{Version: r.Package.Version, Arch: runtime.GOARCH, Format: api.TarballPackage}
 	if u.program == "" {
 		ref.Format = u.PackageFormat()
 	}
 	if ref.Format == "" {
-		return u.Resources.Update(r, text, current)
+		return u.Resources.ChangePackages(batch, optional)
 	}
 	err := u.install(ref)
 	if err == nil {
@@ -89,8 +95,8 @@ func (u *agentUpdater) Update(r *resource.Resource, text string, current resourc
 	if !canUseSources {
 		return fmt.Errorf("cannot install muster-host %s: %w", ref.Version, err)
 	}
-	if sourcesErr := u.Resources.Update(r, text, current); sourcesErr != nil {
-		return fmt.Errorf("%w. From this machine's package sources: %w", err, sourcesErr)
+	if sourcesErr := u.Resources.ChangePackages(batch, optional); sourcesErr != nil {
+		return agent.PackageErrors{r.Ref(): fmt.Errorf("%w. From this machine's package sources: %w", err, sourcesErr)}
 	}
 	return nil
 }

@@ -247,6 +247,26 @@ func (g *FakeResources) Update(r *resource.Resource, text string, _ resource.Sta
 	return g.applyEffect(r.Ref(), Entry{want, &rendered})
 }
 
+// ChangePackages implements agent.Resources. No simulated package depends on another.
+func (g *FakeResources) ChangePackages(batch, _ []*resource.Resource) error {
+	causes := agent.PackageErrors{}
+	for _, r := range batch {
+		var err error
+		if r.Absent {
+			err = g.Remove(r.Ref())
+		} else {
+			err = g.Update(r, "", nil)
+		}
+		if err != nil {
+			causes[r.Ref()] = err
+		}
+	}
+	if len(causes) > 0 {
+		return causes
+	}
+	return nil
+}
+
 // userWith returns the state of a user after a change to the given fields. All other fields keep
 // their values.
 func (g *FakeResources) userWith(ref resource.Ref, fields resource.State) resource.State {

@@ -25,6 +25,10 @@ type Resources interface {
 	// Update changes an existing resource to its declared state; the last argument is the state that
 	// it has now. It fails if an object of another type is in the resource's place.
 	Update(r *resource.Resource, text string, current resource.State) error
+	// ChangePackages installs, updates or removes the declared packages in batch, in one transaction if it
+	// can. Create, Update and Remove are never called for a package. It may also change a package in optional,
+	// but only if the batch needs that. Its error is a PackageErrors, or concerns the whole batch.
+	ChangePackages(batch, optional []*resource.Resource) error
 	// Restart restarts a service or container. Reload makes a running service reread its
 	// configuration.
 	Restart(ref resource.Ref) error
@@ -146,9 +150,13 @@ type applier struct {
 	intact map[resource.Ref]bool
 	// stops holds the report lines of the workloads that stopDeclared has handled.
 	stops map[resource.Ref]resource.Line
-	// packagesBefore holds the states of the declared packages before this apply first changed a
-	// package. It is nil until then.
-	packagesBefore map[resource.Ref]resource.State
+	// batch holds the changes of packages that beginBatch has gathered. It is nil at other times.
+	batch []packageChange
+	// packageLines holds the report lines of the packages that a batch has handled. It is nil until this
+	// apply first changes a package.
+	packageLines map[resource.Ref]resource.Line
+	// markNotes holds what protectPackage has to report about the packages that it has tried to mark.
+	markNotes map[resource.Ref]string
 }
 
 // Apply makes the machine match the declaration. It first removes resources that are no
@@ -174,7 +182,7 @@ func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
 	}
 	a.report = resource.Report{Generation: w.Declaration.Generation, Trigger: w.Trigger, Started: m.Now(), Version: w.Version}
 	if reader, ok := m.(DeclarationReader); ok {
-		reader.Expect(w.Declaration, w.Names, a.mayChangePackage)
+		reader.Expect(w.Declaration, w.Names)
 	}
 	err := a.applyAll()
 	syncErr := a.sync() // also after a failure, to keep the record of what was done
@@ -253,9 +261,6 @@ func (a *applier) applyAndReport(r *resource.Resource, ref resource.Ref, dirs ma
 		line = failedLine("%v", err)
 	}
 	line.Ref = ref
-	if err := a.reportJointChange(r, &line); err != nil {
-		return err
-	}
 	if err := a.protectPackage(r, &line); err != nil {
 		return err
 	}

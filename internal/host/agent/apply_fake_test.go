@@ -148,6 +148,28 @@ func (m *machine) Update(r *resource.Resource, text string, current resource.Sta
 	})
 }
 
+func (m *machine) ChangePackages(batch, _ []*resource.Resource) error {
+	causes := PackageErrors{}
+	for _, r := range batch {
+		var err error
+		switch current := m.resources[r.Ref()]; {
+		case r.Absent:
+			err = m.Remove(r.Ref())
+		case current == nil:
+			err = m.Create(r, "")
+		default:
+			err = m.Update(r, "", current)
+		}
+		if err != nil {
+			causes[r.Ref()] = err
+		}
+	}
+	if len(causes) > 0 {
+		return causes
+	}
+	return nil
+}
+
 func (m *machine) Restart(ref resource.Ref) error {
 	return m.effect(ref, "restart", func() { m.start(ref) })
 }

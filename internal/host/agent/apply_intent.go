@@ -97,7 +97,7 @@ func (a *applier) recordNotCreated(ref resource.Ref, before resource.Owned) erro
 		return nil
 	}
 	wasAbsent := before.NotCreated || a.absent[ref]
-	packageMayHaveCreatedIt := !isUnproven(o) && a.packagesBefore != nil
+	packageMayHaveCreatedIt := !isUnproven(o) && a.packageLines != nil
 	mayExist := a.hasChanged(ref) || packageMayHaveCreatedIt
 	notCreated := o.Pending && wasAbsent && !mayExist
 	if o.NotCreated == notCreated {

@@ -8,7 +8,8 @@ import "muster.internal/api/resource"
 type PackageMarker interface {
 	// IsAutomatic reports whether a package is installed and marked as automatically installed.
 	IsAutomatic(name string) (bool, error)
-	SetAutomatic(name string, automatic bool) error
+	// SetAutomatic gives installed packages their mark in one change. It skips those that have the mark.
+	SetAutomatic(names []string, automatic bool) error
 }
 
 // protectPackage marks a declared package as manually installed, so that autoremove keeps it, and
@@ -20,32 +21,88 @@ func (a *applier) protectPackage(r *resource.Resource, line *resource.Line) erro
 	if !canMark || r.Package == nil || a.DryRun {
 		return nil
 	}
-	o, known := a.ledger.Get(line.Ref)
+	if a.markNotes[line.Ref] == "" {
+		needsMark, err := a.needsManualMark(marker, r)
+		if err != nil {
+			line.AddReason("it is unknown whether autoremove may remove it: " + err.Error())
+			return nil
+		}
+		if !needsMark {
+			return nil
+		}
+		if err := a.markManual(marker, r); err != nil {
+			return err
+		}
+	}
+	line.AddReason(a.markNotes[line.Ref])
+	return nil
+}
+
+// needsManualMark reports whether autoremove may remove the declared package r, and the agent may prevent that.
+func (a *applier) needsManualMark(marker PackageMarker, r *resource.Resource) (bool, error) {
+	o, known := a.ledger.Get(r.Ref())
 	isLeftAlone := !known || o.Conflict || o.Resolved == resource.ResolveKeep
 	if isLeftAlone || r.Absent {
-		return nil
+		return false, nil
 	}
-	isAutomatic, err := marker.IsAutomatic(r.Package.Name)
-	if err != nil {
-		line.AddReason("it is unknown whether autoremove may remove it: " + err.Error())
-		return nil
+	return marker.IsAutomatic(r.Package.Name)
+}
+
+// markManual marks the package first as manually installed, in one change with those of the directly following
+// packages that need the mark too. It saves the result in a.markNotes, and returns only errors of the ledger.
+func (a *applier) markManual(marker PackageMarker, first *resource.Resource) error {
+	refs := []resource.Ref{first.Ref()}
+	for _, r := range a.declaredAfter(first.Ref()) {
+		if r.Package == nil {
+			break
+		}
+		// The package's own step reports an error.
+		if needsMark, _ := a.needsManualMark(marker, &r); needsMark {
+			refs = append(refs, r.Ref())
+		}
 	}
-	if !isAutomatic {
-		return nil
-	}
-	// If the package was there before the agent managed it, remember its mark for restoreMark.
-	if o.Origin != resource.OriginCreated && !o.WasAutomatic {
+	var names []string
+	for _, ref := range refs {
+		names = append(names, ref.Key())
+		// If the package was there before the agent managed it, remember its mark for restoreMark.
+		o, _ := a.ledger.Get(ref)
+		if o.Origin == resource.OriginCreated || o.WasAutomatic {
+			continue
+		}
 		o.WasAutomatic = true
 		if err := a.record(o); err != nil {
 			return err
 		}
 	}
-	if err := marker.SetAutomatic(r.Package.Name, false); err != nil {
-		line.AddReason("autoremove may remove it, because it could not be marked as manually installed: " + err.Error())
-		return nil
+	note := "marked as manually installed, so that autoremove keeps it"
+	if err := marker.SetAutomatic(names, false); err != nil {
+		note = "autoremove may remove it, because it could not be marked as manually installed: " + err.Error()
 	}
-	line.AddReason("marked as manually installed, so that autoremove keeps it")
+	if a.markNotes == nil {
+		a.markNotes = map[resource.Ref]string{}
+	}
+	for _, ref := range refs {
+		a.markNotes[ref] = note
+	}
 	return nil
+}
+
+// restoreMarks does the work of restoreMark for all the undeclared packages in one change.
+func (a *applier) restoreMarks(undeclared []resource.Owned) {
+	marker, canMark := a.machine.(PackageMarker)
+	isPostponed := a.Declaration.FirstUnidentified() != ""
+	if !canMark || a.DryRun || isPostponed {
+		return
+	}
+	var names []string
+	for _, o := range undeclared {
+		if o.WasAutomatic {
+			names = append(names, o.Ref.Key())
+		}
+	}
+	if len(names) > 0 {
+		_ = marker.SetAutomatic(names, true) // restoreMark tries again for each package, and reports the error
+	}
 }
 
 // restoreMark marks a package as automatically installed again, if protectPackage changed that, and
@@ -60,7 +117,7 @@ func restoreMark(o resource.Owned, m Resources, dryRun bool, line *resource.Line
 	if err == nil && current == nil {
 		return // the package is known to be uninstalled
 	}
-	if err := marker.SetAutomatic(o.Ref.Key(), true); err != nil {
+	if err := marker.SetAutomatic([]string{o.Ref.Key()}, true); err != nil {
 		line.AddReason("it could not be marked as automatically installed again: " + err.Error())
 		return
 	}

@@ -28,6 +28,7 @@ func (a *applier) removeUndeclared() (releaseLast []resource.Ref, err error) {
 	if a.Trigger == resource.TriggerRetire {
 		deferred = findDeferred(undeclared)
 	}
+	a.restoreMarks(undeclared)
 	for _, o := range undeclared {
 		// Workloads that are declared as stopped must stop before a disk is unmounted, or they would keep
 		// it busy. They stop no earlier, because removing an undeclared container may need their runtime.

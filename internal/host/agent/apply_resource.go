@@ -31,6 +31,9 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 		return failedLine("this version of muster-host does not support %s; update it", r.Unknown.Reason), nil
 	}
 	ref := r.Ref()
+	if line, handled := a.packageLines[ref]; handled {
+		return line, nil
+	}
 	if dependency, blocked := a.failedDependency(r, dirs); blocked {
 		if a.lacksDisk[dependency] {
 			a.lacksDisk[ref] = true
@@ -300,6 +303,10 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 		}
 	}
 
+	if r.Package != nil && !a.DryRun {
+		return a.changePackage(packageChange{declared: r, entry: o, current: current, want: want, line: line})
+	}
+
 	// Before making the change, record it in the ledger, together with the restarts and reloads that it
 	// makes necessary, so that they are not forgotten if the agent crashes.
 	unmarkDependents, err := a.markDependents(o.Ref)
@@ -314,11 +321,17 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 	}
 	o.NotCreated = false
 	replacesArchiveOrAccount := current != nil && (r.Archive != nil || r.Kind().IsAccount())
-	if r.Package != nil || replacesArchiveOrAccount {
+	if replacesArchiveOrAccount {
 		a.noteIntact(o.Ref)
 	}
+	return a.finishChange(r, o, current, want, line, a.change(r, current), unmarkDependents)
+}
 
-	changeErr := a.change(r, current)
+// finishChange reads the resource r back after an attempt to change it, which ended with changeErr, and records
+// the result in its ledger entry o. line is the report line for a success. It calls unmarkDependents if the
+// resource has not changed.
+func (a *applier) finishChange(r *resource.Resource, o resource.Owned, current, want resource.State,
+	line resource.Line, changeErr error, unmarkDependents func() error) (resource.Line, error) {
 	after, readErr := a.machine.Read(o.Ref)
 	switch {
 	case errors.Is(changeErr, ErrLocked):
@@ -352,6 +365,7 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 	o.Applied = recordedState(r, want)
 	o.Generation = a.Declaration.Generation
 	if r.IsWorkload() {
+		var err error
 		if line, err = a.finishWorkload(r, &o, line, current); err != nil {
 			return line, err
 		}
@@ -450,9 +464,6 @@ func (a *applier) moveToRoot(o *resource.Owned) bool {
 
 // change creates, updates or deletes a resource to match its declaration.
 func (a *applier) change(r *resource.Resource, current resource.State) error {
-	if r.Package != nil {
-		a.notePackages()
-	}
 	if r.Absent {
 		return a.machine.Remove(r.Ref())
 	}

@@ -21,7 +21,9 @@ type packageHost struct {
 
 func newPackageHost(t *testing.T, manager, root string, environment []string) *packageHost {
 	t.Helper()
-	newDriver := func() *packages.Driver { return packages.NewForTest(manager, root, environment, 0) }
+	newDriver := func() *packages.Driver {
+		return packages.NewForTest(manager, root, environment, 0).CancelWith(t.Context())
+	}
 	return &packageHost{hosttest.NewHost(t, func(originals string) (agent.Resources, error) {
 		return NewResources(Config{Originals: originals, Packages: newDriver()})
 	}), newDriver(), root}
@@ -72,9 +74,14 @@ func TestAptChangesPinnedPackagesTogether(t *testing.T) {
 	pair := func(first, a, second, b string) string {
 		return fmt.Sprintf(`{package: {name: %s, version: "%s"}}, {package: {name: %s, version: "%s"}}`, first, a, second, b)
 	}
-	h.Apply(pair("daemon", "1", "cli", "1"), "changed created", "changed created: together")
-	h.Apply(pair("cli", "2", "daemon", "2"), "changed updated", "changed updated: together")
-	h.Apply(pair("cli", "1", "daemon", "1"), "changed updated", "changed updated: together")
+	h.Apply(pair("daemon", "1", "cli", "1"), "changed created", "changed created")
+	h.Apply(pair("cli", "2", "daemon", "2"), "changed updated", "changed updated")
+	const action = `{action: {name: between, command: ["true"], unless: ["false"]}}`
+	h.Apply(`{package: {name: cli, version: "1"}}, `+action+`, {package: {name: daemon, version: "1"}}`,
+		"changed updated", "changed ran", "changed updated: together")
+	h.Apply(`{package: {name: daemon, version: "2"}}, `+action+`, {package: {name: cli, version: "2"}}`,
+		"changed updated", "changed ran", "changed updated: together")
+	h.Apply(pair("cli", "1", "daemon", "1"), "forgotten", "changed updated", "changed updated")
 	h.Apply(pair("daemon", "2", "cli", "1"), "failed: cannot install daemon 2: it needs cli 2, but that package is declared or kept at 1", "ok")
 	h.Apply(pair("daemon", "1", "cli", "2"), "ok", "failed: cannot install cli 2: ")
 	h.expectPackages("cli=1 daemon=1")
@@ -85,9 +92,9 @@ func TestAptAbsentPackages(t *testing.T) {
 	h := newAptHost(t, "Package: timesyncd"+daemon, "Package: chrony"+daemon, "Package: app\nVersion: 1\nDepends: timesyncd | time-daemon", "Package: addon\nVersion: 1\nDepends: chrony")
 	packagetest.MustInstall(t, h.packages, "app", "")
 	h.Apply(`{package: {name: chrony}}, {package: {name: timesyncd}, absent: true}`, "conflicts with timesyncd, which is declared absent but may not be removed", "kept")
-	h.Apply(`{package: {name: chrony}}, {package: {name: timesyncd}, `+hosttest.TakeAbsent+`}`, "changed created", "changed deleted: together")
+	h.Apply(`{package: {name: chrony}}, {package: {name: timesyncd}, `+hosttest.TakeAbsent+`}`, "changed created", "changed deleted")
 	h.expectPackages("app=1 chrony=1")
-	h.Apply(`{package: {name: chrony}, absent: true}, {package: {name: timesyncd}, adopt: true}`, "changed deleted", "changed created: together")
+	h.Apply(`{package: {name: chrony}, absent: true}, {package: {name: timesyncd}, adopt: true}`, "changed deleted", "changed created")
 	h.Apply(`{package: {name: timesyncd}}, {package: {name: chrony, replaces: [timesyncd]}}, {package: {name: addon}}`, "ok", "would remove timesyncd, which is declared too", "would remove timesyncd")
 	h.expectPackages("app=1 timesyncd=1")
 }
@@ -97,7 +104,7 @@ func TestAptRemovesNoUndeclaredDependent(t *testing.T) {
 	packagetest.MustInstall(t, h.packages, "app", "")
 	const lib = `{package: {name: lib}, ` + hosttest.TakeAbsent + `}`
 	h.Apply(lib, "failed: cannot remove lib: it is needed by app; declare those absent too")
-	h.Apply(lib+`, {package: {name: app}, `+hosttest.TakeAbsent+`}, {package: {name: likes}}`, "changed deleted", "changed deleted: together", "changed created")
+	h.Apply(lib+`, {package: {name: app}, `+hosttest.TakeAbsent+`}, {package: {name: likes}}`, "changed deleted", "changed deleted", "changed created")
 	h.Apply(lib+`, {package: {name: app}}`, "ok forgotten", "ok", "failed: cannot install app: it needs lib, which is declared absent")
 	h.expectPackages("likes=1")
 }

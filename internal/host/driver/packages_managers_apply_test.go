@@ -63,7 +63,7 @@ func TestOtherManagersInside(t *testing.T) {
 				packagetest.MustInstall(t, p, "muster-test", "1.0-1") // the repository still has this version
 				testDnfSoftware(t, p)
 			}
-			if err := p.Install(&resource.Package{Name: "muster-test", Version: ">=1.5"}); err != nil {
+			if err := packagetest.Install(p, &resource.Package{Name: "muster-test", Version: ">=1.5"}); err != nil {
 				t.Error(err)
 			}
 			packagetest.ExpectInstallError(t, p, "muster-test", ">=2.1", "no package of exactly that name and version")
@@ -89,8 +89,23 @@ func TestOtherManagersInside(t *testing.T) {
 			}
 			h.Apply(`{package: {name: Cli}, absent: true}`, "forgotten", "forgotten", "forgotten", "daemon")
 			h.Apply(`{package: {name: rival}}, {package: {name: daemon}}, {package: {name: Cli}}`, "failed", "ok", "ok")
-			h.Apply(`{package: {name: rival}}, {package: {name: daemon}, `+hosttest.TakeAbsent+`}, {package: {name: Cli}}`, "changed created", "changed deleted: together", "ok")
+			h.Apply(`{package: {name: rival}}, {package: {name: daemon}, `+hosttest.TakeAbsent+`}, {package: {name: Cli}}`, "changed created", "changed deleted", "ok")
 			h.expectPackages("Cli=2-1 rival=1-1")
+
+			offer(t, testPackage{name: "a", version: "1"}, testPackage{name: "b", version: "1"}, testPackage{name: "c", version: "1"},
+				testPackage{name: "d", version: "1"}, testPackage{name: "needy", version: "1", needs: "nothing"})
+			packagetest.MustRefresh(t, h.packages)
+			commands := logCommands(t, name)
+			const two = `{package: {name: rival}}, {package: {name: daemon}, ` + hosttest.TakeAbsent + `}, {package: {name: Cli}}, ` +
+				`{package: {name: a}}, {package: {name: b}}`
+			h.Apply(two, "ok", "ok", "ok", "changed created", "changed created")
+			install := map[string]string{"dnf": ` install a b --exclude=daemon$`, "pacman": ` --needed a b$`}[name]
+			if got := commands.count(install); got != 1 {
+				t.Errorf("got %d commands that install both packages, want 1", got)
+			}
+			h.Apply(two+`, {package: {name: c}}, {package: {name: needy}}, {package: {name: nowhere}}, {package: {name: d}}`,
+				"ok", "ok", "ok", "ok", "ok", "changed created", "failed: cannot install needy", "failed: cannot install nowhere", "changed created")
+			h.expectPackages("Cli=2-1 a=1-1 b=1-1 c=1-1 d=1-1 rival=1-1")
 		})
 	}
 	t.Run("pacman locked", func(t *testing.T) {

@@ -78,13 +78,7 @@ func newDrivers(m *Resources) map[resource.Kind]driver {
 			remove:  paths.RemoveArchive,
 			restore: paths.RestoreArchive,
 		},
-		resource.KindPackage: {
-			read: m.packages.Read,
-			put: func(r *resource.Resource, _ string, _ resource.State) error {
-				return m.packages.Install(r.Package)
-			},
-			remove: m.packages.Remove,
-		},
+		resource.KindPackage: {read: m.packages.Read}, // see Resources.ChangePackages
 		resource.KindUser: {
 			read: m.accounts.ReadUser,
 			put: func(r *resource.Resource, _ string, current resource.State) error {
@@ -265,10 +259,10 @@ func (m *Resources) afterPathChange(err error) error {
 func (m *Resources) StateOn() string { return m.disks.StateOn() }
 
 // Expect implements agent.DeclarationReader.
-func (m *Resources) Expect(d *resource.Declaration, names map[string]string, mayChange func(*resource.Resource) bool) {
+func (m *Resources) Expect(d *resource.Declaration, names map[string]string) {
 	m.paths.Expect(d, names)
 	m.services.Expect(d)
-	m.packages.Expect(d, mayChange)
+	m.packages.Expect(d)
 	m.accounts.Expect(d)
 	m.guests.declaration = d
 }
@@ -315,8 +309,14 @@ func (m *Resources) Remarks(ref resource.Ref) []string {
 func (m *Resources) IsAutomatic(name string) (bool, error) { return m.packages.IsAutomatic(name) }
 
 // SetAutomatic implements agent.PackageMarker.
-func (m *Resources) SetAutomatic(name string, automatic bool) error {
-	return m.packages.SetAutomatic(name, automatic)
+func (m *Resources) SetAutomatic(names []string, automatic bool) error {
+	return m.packages.SetAutomatic(names, automatic)
+}
+
+// ChangePackages installs, updates or removes a batch of packages.
+func (m *Resources) ChangePackages(batch, optional []*resource.Resource) error {
+	m.services.NoteChange(batch[0].Ref())
+	return m.afterChange(m.packages.Change(batch, optional))
 }
 
 // Now returns the current time.

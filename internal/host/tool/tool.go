@@ -99,12 +99,21 @@ func run(ctx context.Context, out io.Writer, command []string, timeout time.Dura
 	return cmp.Or(ctx.Err(), err)
 }
 
+// ErrInterrupt is a cause with which to cancel a command's context. The command then gets SIGINT and a
+// few seconds to clean up before it is killed.
+var ErrInterrupt = errors.New("interrupted")
+
 // Command returns a command whose whole process group is killed when ctx ends.
 func Command(ctx context.Context, command, environment []string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 	cmd.Env = append([]string{"PATH=/usr/local/sbin:/usr/local/bin:" + Path, "LC_ALL=C.UTF-8", "HOME=/root"}, environment...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // a mere process group could still open /dev/tty
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	cmd.Cancel = func() error {
+		if errors.Is(context.Cause(ctx), ErrInterrupt) {
+			return syscall.Kill(-cmd.Process.Pid, syscall.SIGINT)
+		}
+		return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
+	}
 	cmd.WaitDelay = outputWait
 	return cmd
 }

@@ -37,7 +37,7 @@ func (p *Driver) InstallAgentFile(file string, want api.PackageRef) error {
 		return fmt.Errorf("the file holds %.100q, not %s; remove that version with muster image agent rm, "+
 			"and upload the files under their original names", strings.Join(description, " "), want)
 	}
-	out, err = p.run(manager, slices.Concat(manager.installFile, []string{file}))
+	out, err = p.runToEnd(manager, slices.Concat(manager.installFile, []string{file}))
 	return explainFailure(err, out)
 }
 

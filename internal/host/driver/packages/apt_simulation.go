@@ -16,17 +16,17 @@ import (
 // resolves a conflict by removing or replacing whatever is in the way. So every change is simulated
 // first, and runs only if the simulation does what the declaration says.
 
-// An aptSolver finds the apt-get command that installs or removes one declared package, the target.
+// An aptSolver finds the apt-get command that installs or removes some declared packages, the targets.
 type aptSolver struct {
 	driver    *Driver
 	manager   *manager
 	installed map[string]string // the installed versions, by name
-	target    packageRule
+	targets   []packageRule
 	others    []packageRule // the other declared packages
 	// unavailable holds the other packages that cannot be requested yet, for example
 	// because their repository is declared later.
 	unavailable map[string]bool
-	// reinstall is set if the target is half installed. Without --reinstall, apt would consider the
+	// reinstall is set if a target is half installed. Without --reinstall, apt would consider that
 	// target installed and do nothing.
 	reinstall bool
 }
@@ -40,11 +40,10 @@ type aptPlan struct {
 	err     error // why the plan must not run
 }
 
-// changeWithApt installs or removes target, together with the declared packages that must
-// change with it. It returns the output of a failed command.
-func (p *Driver) changeWithApt(m *manager, target packageRule, others []packageRule) (string, error) {
+// changeWithApt installs or removes the targets, together with the declared packages that must
+// change with them. It returns the output of a failed command.
+func (p *Driver) changeWithApt(m *manager, targets, others []packageRule) (string, error) {
 	s := &aptSolver{driver: p, manager: m, installed: p.installed, unavailable: map[string]bool{}}
-	s.target = s.canonicalRule(target)
 	for _, r := range others {
 		s.others = append(s.others, s.canonicalRule(r))
 	}
@@ -52,9 +51,14 @@ func (p *Driver) changeWithApt(m *manager, target packageRule, others []packageR
 	if err != nil {
 		return "", err
 	}
-	name, _, _ := strings.Cut(target.name, ":")
-	isHalfInstalled := slices.ContainsFunc(unfinished, func(r dpkgRecord) bool { return r.name == name && r.needsReinstall() })
-	s.reinstall = isHalfInstalled && !target.absent
+	for _, target := range targets {
+		s.targets = append(s.targets, s.canonicalRule(target))
+		name, _, _ := strings.Cut(target.name, ":")
+		isHalfInstalled := slices.ContainsFunc(unfinished, func(r dpkgRecord) bool { return r.name == name && r.needsReinstall() })
+		if isHalfInstalled && !target.absent {
+			s.reinstall = true
+		}
+	}
 
 	plan := s.solve()
 	if plan.err != nil {
@@ -70,7 +74,14 @@ func (p *Driver) changeWithApt(m *manager, target packageRule, others []packageR
 	if len(plan.removals) == 0 {
 		command = append(command, "--no-remove")
 	}
-	return p.run(m, command)
+	out, err := p.runApt(m, command, len(targets))
+	failedInDpkg := err != nil && !isBusy(err) && !m.broken.matches(out)
+	if failedInDpkg && len(targets) > 1 {
+		// If one package cannot be unpacked, apt configures none. Those that depend on that package may
+		// then keep apt from running again, so let dpkg complete the others. It fails for the rest.
+		_, _ = p.runToEnd(m, m.repair)
+	}
+	return out, err
 }
 
 // canonicalName returns a package's name as apt prints it. apt omits the suffix ":ARCH" for "all"
@@ -93,10 +104,10 @@ func (s *aptSolver) canonicalRule(r packageRule) packageRule {
 	return r
 }
 
-// solve returns a plan for the target. It adds other declared packages to the plan only if that is
+// solve returns a plan for the targets. It adds other declared packages to the plan only if that is
 // necessary, because they may depend on resources that the agent has not applied yet.
 func (s *aptSolver) solve() aptPlan {
-	plan := s.resolve([]packageRule{s.target})
+	plan := s.resolve(s.targets)
 	if errors.Is(plan.err, errNotInIndex) {
 		return plan
 	}
@@ -185,9 +196,15 @@ func (s *aptSolver) candidates(plan aptPlan) []packageRule {
 	})
 }
 
+// leadingTarget returns the first target that is to be installed, or the first target if all are to be removed.
+// The options of the command and the advice in errors are those for this target.
+func (s *aptSolver) leadingTarget() packageRule {
+	return s.targets[max(0, slices.IndexFunc(s.targets, func(r packageRule) bool { return !r.absent }))]
+}
+
 // command returns the apt-get command for a request. A name that ends in "-" tells apt to remove the package.
 func (s *aptSolver) command(request []packageRule) []string {
-	command := s.manager.installCommand(s.target)
+	command := s.manager.installCommand(s.leadingTarget())
 	if s.reinstall {
 		command = append(command, "--reinstall")
 	}
@@ -204,24 +221,25 @@ func (s *aptSolver) command(request []packageRule) []string {
 	return command
 }
 
-// simulate returns what apt would do for a request, which begins with the target. It
+// simulate returns what apt would do for a request, which begins with the targets. It
 // leaves out the other packages that are unavailable.
 func (s *aptSolver) simulate(request []packageRule) aptPlan {
 	// Only with quiet=0 does apt name the providers of a virtual package.
 	output, err := s.driver.run(s.manager, append(s.command(request), "--simulate", "-o", "quiet=0"))
-	plan := aptPlan{aptReport: parseSimulation(output, s.target.name), request: request, output: output, failed: err != nil}
+	plan := aptPlan{aptReport: parseSimulation(output, s.leadingTarget().name), request: request, output: output, failed: err != nil}
 	// Note which of the other requested packages apt does not offer, to simulate again without them.
 	available := slices.DeleteFunc(slices.Clone(request), func(r packageRule) bool {
-		if r.name == s.target.name || s.isOffered(plan, r) {
+		if hasRule(s.targets, r.name) || s.isOffered(plan, r) {
 			return false
 		}
 		s.unavailable[r.name] = true
 		return true
 	})
+	missing := slices.IndexFunc(s.targets, func(r packageRule) bool { return !s.isOffered(plan, r) })
 	switch {
-	case !s.isOffered(plan, s.target):
+	case missing >= 0:
 		plan.failed = true
-		plan.err = notOfferedError(s.target, plan.providers)
+		plan.err = notOfferedError(s.targets[missing], plan.providers)
 		plan.output, plan.unmet = "", ""
 	case len(available) < len(request):
 		return s.simulate(available)
@@ -247,16 +265,17 @@ func (s *aptSolver) isOffered(plan aptPlan, r packageRule) bool {
 
 // checkRemovals returns an error if a plan removes a package without the declaration's permission.
 func (s *aptSolver) checkRemovals(plan aptPlan) error {
+	target := s.leadingTarget()
 	var inTheWay []string
 	for _, name := range plan.removals {
 		r, declared := findRule(s.others, name)
 		replaced := slices.ContainsFunc(plan.request, func(by packageRule) bool { return slices.Contains(by.replaces, name) })
 		switch {
-		case name == s.target.name, r.absent && !r.blocked:
+		case hasRule(s.targets, name), r.absent && !r.blocked:
 			// The declaration asks for this removal.
 		case replaced && (!declared || r.absent):
 			// The field "replaces" of a requested package allows this removal.
-		case !declared || s.target.absent:
+		case !declared || target.absent:
 			inTheWay = append(inTheWay, name)
 		case r.absent:
 			return fmt.Errorf(`it conflicts with %s, which is declared absent but may not be removed yet; see that resource`, name)
@@ -266,11 +285,11 @@ func (s *aptSolver) checkRemovals(plan aptPlan) error {
 	}
 	slices.Sort(inTheWay)
 	switch {
-	case len(inTheWay) > 0 && s.target.absent:
+	case len(inTheWay) > 0 && target.absent:
 		return fmt.Errorf("it is needed by %s; declare those absent too", listNames(inTheWay))
 	case len(inTheWay) > 0:
 		return fmt.Errorf(`that would remove %s; to allow that, declare it with "replaces: [%s]"`,
-			listNames(inTheWay), listNames(slices.Concat(s.target.replaces, inTheWay)))
+			listNames(inTheWay), listNames(slices.Concat(target.replaces, inTheWay)))
 	}
 	return nil
 }
@@ -290,12 +309,31 @@ func (s *aptSolver) checkInstalls(plan aptPlan) error {
 			return fmt.Errorf("it needs %s %s, but that package is declared or kept at %s", r.name, version, r.version+r.minimum)
 		}
 	}
-	isNew := func(r packageRule) bool { return !r.absent && s.installed[r.name] == "" }
-	extra := s.undeclaredInstalls(plan)
-	if s.target.absent && len(extra) > 0 && !slices.ContainsFunc(plan.request, isNew) {
+	if extra := s.substitutes(plan); len(extra) > 0 {
 		return fmt.Errorf("other packages need it, and apt would install %s in its place; declare the replacement", listNames(extra))
 	}
 	return nil
+}
+
+// substitutes returns the undeclared packages that a plan installs in place of targets that it removes.
+func (s *aptSolver) substitutes(plan aptPlan) []string {
+	removals := slices.DeleteFunc(slices.Clone(s.targets), func(r packageRule) bool { return !r.absent })
+	extra := s.undeclaredInstalls(plan)
+	if len(removals) == 0 || len(extra) == 0 {
+		return nil
+	}
+	if len(removals) < len(s.targets) {
+		// The packages may be dependencies of the other targets. Only a simulation without those can tell.
+		// If that fails, it lists no packages, and the removals are possible only with the other targets.
+		output, _ := s.driver.run(s.manager, append(s.command(removals), "--simulate"))
+		alone := parseSimulation(output, removals[0].name)
+		return slices.DeleteFunc(extra, func(name string) bool { return alone.installs[name] == "" })
+	}
+	isNew := func(r packageRule) bool { return !r.absent && s.installed[r.name] == "" }
+	if slices.ContainsFunc(plan.request, isNew) {
+		return nil // a declared package is the replacement, and has dependencies of its own
+	}
+	return extra
 }
 
 // undeclaredInstalls returns the new packages that a plan installs without being asked to.
@@ -321,7 +359,7 @@ type aptReport struct {
 var aptNotFound = regexp.MustCompile(
 	`(?m)^E: (?:Unable to locate package (.*)$|Package '(.*)' has no installation|Version '.*' for '(.*)' was not)`)
 
-// parseSimulation reads the output of "apt-get --simulate" for a request that begins with the package target.
+// parseSimulation reads the output of "apt-get --simulate" for a request that includes the package target.
 func parseSimulation(output, target string) aptReport {
 	report := aptReport{installs: map[string]string{}}
 	for line := range strings.Lines(output) {

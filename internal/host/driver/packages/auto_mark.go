@@ -25,13 +25,17 @@ func (p *Driver) IsAutomatic(name string) (bool, error) {
 	return p.automatic[name], err
 }
 
-// SetAutomatic marks an installed package as automatically or manually installed, and checks that the
-// mark has changed.
-func (p *Driver) SetAutomatic(name string, automatic bool) error {
-	m, err := p.findManager()
+// SetAutomatic marks packages as automatically or manually installed, with one command, and checks that the
+// marks have changed. It skips the packages that have the mark or are not installed.
+func (p *Driver) SetAutomatic(names []string, automatic bool) error {
+	names, err := p.lackingMark(names, automatic)
 	if err != nil {
 		return err
 	}
+	if len(names) == 0 {
+		return nil
+	}
+	m := managers[p.name]
 	p.automatic = nil // discard the cached marks
 	alternatives := m.markManual
 	if automatic {
@@ -40,7 +44,7 @@ func (p *Driver) SetAutomatic(name string, automatic bool) error {
 	// Try the alternative commands until one succeeds, or finds the package manager busy.
 	var out string
 	for _, command := range alternatives {
-		out, err = p.run(m, slices.Concat(command, []string{name}))
+		out, err = p.runToEnd(m, slices.Concat(command, names))
 		if err == nil || isBusy(err) {
 			break
 		}
@@ -48,14 +52,28 @@ func (p *Driver) SetAutomatic(name string, automatic bool) error {
 	if err != nil {
 		return explainFailure(err, out)
 	}
-	isAutomatic, err := p.IsAutomatic(name)
+	names, err = p.lackingMark(names, automatic)
 	if err != nil {
 		return err
 	}
-	if isAutomatic != automatic {
-		return errors.New(p.name + " kept the previous mark")
+	if len(names) > 0 {
+		return errors.New(p.name + " kept the previous mark of " + listNames(names))
 	}
 	return nil
+}
+
+// lackingMark returns those of the named packages that are installed, and do not have the given mark.
+func (p *Driver) lackingMark(names []string, automatic bool) (lacking []string, err error) {
+	for _, name := range names {
+		isAutomatic, err := p.IsAutomatic(name)
+		if err != nil {
+			return nil, err
+		}
+		if p.installed[name] != "" && isAutomatic != automatic {
+			lacking = append(lacking, name)
+		}
+	}
+	return lacking, nil
 }
 
 // listAutomaticDebs returns which packages apt has marked as automatically installed. It reads apt's

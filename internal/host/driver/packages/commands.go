@@ -44,9 +44,11 @@ type manager struct {
 	argument func(name, version string) string
 	// upgrade, if set, is the command to use instead of install for a package that is installed and too old.
 	upgrade []string
-	// providers, if set, returns a command that prints the packages which a name selects,
+	// providers, if set, returns a command that prints the packages which the names select,
 	// each on a line that begins with providerMark.
-	providers func(name string) []string
+	providers func(names []string) []string
+	// downloadOnly, if set, is the option with which the install and upgrade commands only fill the cache.
+	downloadOnly string
 	// protect, if set, returns an argument for the install command that stops it from changing a
 	// package that is declared with an exact version, or from installing one that is declared absent.
 	protect func(packageRule) string
@@ -156,10 +158,15 @@ var managers = map[string]*manager{
 
 		remove:   []string{"rpm", "--erase"}, // dnf would remove the dependents too
 		argument: dnfArgument,
-		providers: func(name string) []string {
-			name, _ = cutRPMArchitecture(name)
-			return slices.Concat(dnf, []string{"repoquery", "--queryformat", providerMark + " %{name} %{name}.%{arch}\n", "--whatprovides", name})
+		providers: func(names []string) []string {
+			bare := make([]string, len(names))
+			for i, name := range names {
+				bare[i], _ = cutRPMArchitecture(name)
+			}
+			const format = providerMark + " %{name} %{name}.%{arch}\n"
+			return slices.Concat(dnf, []string{"repoquery", "--queryformat", format, "--whatprovides", strings.Join(bare, ",")})
 		},
+		downloadOnly: "--downloadonly",
 		protect: func(r packageRule) string {
 			if r.absent {
 				return "--exclude=" + r.name
@@ -182,8 +189,9 @@ var managers = map[string]*manager{
 		install:      []string{"pacman", "-S", "--noconfirm", "--noprogressbar", "--needed"},
 		remove:       []string{"pacman", "-R", "--noconfirm", "--noprogressbar"},
 		argument:     equalsArgument,
-		providers: func(name string) []string {
-			return []string{"pacman", "-Sdd", "--noconfirm", "--print-format", providerMark + " %n", name}
+		downloadOnly: "--downloadonly",
+		providers: func(names []string) []string {
+			return append([]string{"pacman", "-Sdd", "--noconfirm", "--print-format", providerMark + " %n"}, names...)
 		},
 		fetchFailed: `failed to synchronize all databases \((unexpected|download|failed to retrieve)`,
 		unknown:     `target not found|database file for '.*' does not exist|failed retrieving file`,

@@ -19,8 +19,6 @@ import (
 
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/hardware"
-	"muster.internal/internal/host/proxy"
-	"muster.internal/internal/host/tool"
 )
 
 const (
@@ -48,11 +46,9 @@ type Driver struct {
 	automatic   map[string]bool   // the packages marked as automatically installed; nil until IsAutomatic needs it
 	background  context.Context   // nil unless the driver belongs to a Watcher
 	abandoned   context.Context   // nil unless StopWith was called
+	canceled    context.Context   // nil unless CancelWith was called
 
-	// These are the resources of the declaration that is being applied, and a function that reports
-	// whether the agent may change one of them. Expect sets both.
-	declared  []resource.Resource
-	mayChange func(*resource.Resource) bool
+	declared []resource.Resource // the resources of the declaration that is being applied
 
 	refreshed          bool   // a refresh of the index was attempted, and the machine has not changed since
 	triedSources       string // the sourcesDigest at that attempt
@@ -109,11 +105,8 @@ func hasRule(rules []packageRule, name string) bool {
 // New returns a driver for this machine's package manager.
 func New() *Driver { return &Driver{root: "/", wait: lockWait} }
 
-// Expect sets the declaration that is about to be applied. mayChange reports whether the agent
-// may change one of the declaration's resources.
-func (p *Driver) Expect(d *resource.Declaration, mayChange func(*resource.Resource) bool) {
-	p.declared, p.mayChange = d.Resources, mayChange
-}
+// Expect sets the declaration that is about to be applied.
+func (p *Driver) Expect(d *resource.Declaration) { p.declared = d.Resources }
 
 // NoteChange drops the cached list of packages after the agent has tried to change any resource. err is
 // the result of that change.
@@ -151,7 +144,8 @@ func (p *Driver) loadInstalled() error {
 	return nil
 }
 
-// Read returns the installed version of a package, or nil if it is not installed.
+// Read returns the installed version of a package, or nil if it is not installed. It does not wait for
+// a running package manager.
 func (p *Driver) Read(name string) (resource.State, error) {
 	if err := p.loadInstalled(); err != nil {
 		return nil, err
@@ -161,87 +155,6 @@ func (p *Driver) Read(name string) (resource.State, error) {
 		return nil, nil
 	}
 	return resource.State{resource.FieldType: "installed", resource.FieldVersion: version, resource.FieldManager: p.name}, nil
-}
-
-// Install installs, upgrades or downgrades a package.
-func (p *Driver) Install(want *resource.Package) error {
-	if _, err := p.findManager(); err != nil {
-		return fmt.Errorf("cannot install %s: %w", want.Name, err)
-	}
-	if err := p.change(p.newRule(want, false)); err != nil {
-		return fmt.Errorf("cannot install %s: %w", joinVersion(want.Name, " ", want.Version), err)
-	}
-	return nil
-}
-
-// Remove removes a package and keeps its configuration files.
-func (p *Driver) Remove(name string) error {
-	if name == "muster-host" {
-		return errors.New("the agent cannot remove its own package; retire the node first")
-	}
-	if err := p.change(packageRule{name: name, absent: true}); err != nil {
-		return fmt.Errorf("cannot remove %s: %w", name, err)
-	}
-	return nil
-}
-
-// change installs or removes one package, as target requires. It handles a stale index and an
-// interrupted earlier run, and verifies that the other declared packages still meet their rules.
-func (p *Driver) change(target packageRule) error {
-	m, err := p.findManager()
-	if err != nil {
-		return err
-	}
-	if !target.absent {
-		p.refreshIfSourcesChanged(m)
-	}
-	p.installed = nil
-	others, err := p.otherRules(target.name)
-	if err != nil {
-		return err
-	}
-	before := p.installed // otherRules has loaded the list again
-
-	// Try the change, and retry it after each remedy that may help.
-	out, err := p.attempt(m, target, others)
-	if err != nil && m.broken.matches(out) {
-		if out, err := p.run(m, m.repair); err != nil {
-			return fmt.Errorf("an earlier run was interrupted, and %s could not complete it: %w",
-				strings.Join(m.repair, " "), explainFailure(err, out))
-		}
-		out, err = p.attempt(m, target, others)
-	}
-	if m.suggestsStaleIndex(err, out) && !p.refreshed {
-		p.refreshIndex(m)
-		out, err = p.attempt(m, target, others)
-	}
-	if err != nil {
-		if m.suggestsStaleIndex(err, out) && p.refreshErr != nil {
-			return p.refreshErr
-		}
-		if !m.isApt() && len(target.replaces) > 0 {
-			return fmt.Errorf(`%w ("replaces" works with apt only)`, explainFailure(err, out))
-		}
-		return explainFailure(err, out)
-	}
-
-	// Verify the result.
-	current, err := p.Read(target.name)
-	switch {
-	case err != nil:
-		return err
-	case current == nil && !target.absent:
-		return fmt.Errorf("%s succeeded, but installed no package of that name; if it is virtual, declare one that provides it", p.name)
-	case current != nil && target.absent:
-		return fmt.Errorf("%s kept it: %s", p.name, summarize(out))
-	}
-	for _, r := range others {
-		if r.isMet(before) && !r.isMet(p.installed) {
-			return fmt.Errorf("%s did so, but it also changed %s against its declaration; "+
-				"declare packages and versions that fit together", p.name, r.name)
-		}
-	}
-	return nil
 }
 
 // suggestsStaleIndex reports whether an attempt with this error and output failed in a way that
@@ -255,137 +168,6 @@ func (m *manager) suggestsStaleIndex(err error, out string) bool {
 
 // isApt reports whether m is apt, which is the only manager without a separate remove command.
 func (m *manager) isApt() bool { return m.remove == nil }
-
-// otherRules returns the rules for all declared packages except the one with the given name.
-func (p *Driver) otherRules(except string) (rules []packageRule, err error) {
-	if err := p.loadInstalled(); err != nil {
-		return nil, err
-	}
-	for i := range p.declared {
-		d := &p.declared[i]
-		if d.Package == nil || d.Package.Name == except {
-			continue
-		}
-		r := p.newRule(d.Package, d.Absent)
-		if !r.isMet(p.installed) && !p.mayChange(d) {
-			if version := p.installed[r.name]; version != "" && !r.absent {
-				// The agent may not change this package, so pin it to the installed version.
-				r.version, r.minimum = version, ""
-			} else {
-				r.blocked = true
-			}
-		}
-		rules = append(rules, r)
-	}
-	return rules, nil
-}
-
-// attempt tries once to install or remove target, and returns the package manager's last output.
-func (p *Driver) attempt(m *manager, target packageRule, others []packageRule) (string, error) {
-	if err := p.loadInstalled(); err != nil {
-		return "", err
-	}
-	defer func() { p.installed, p.automatic = nil, nil }()
-	if m.isApt() {
-		return p.changeWithApt(m, target, others)
-	}
-	out, err := p.changeWithoutPlan(m, target, others)
-	if err != nil {
-		return out, err
-	}
-	if target.minimum == "" {
-		return out, nil
-	}
-	// The install command does not name the minimum version, and succeeds even if the index has only an
-	// older one. So check which version is installed now.
-	p.installed = nil
-	if err := p.loadInstalled(); err != nil {
-		return out, err
-	}
-	if !target.isMet(p.installed) {
-		return out, notOfferedError(target, nil)
-	}
-	return out, nil
-}
-
-// changeWithoutPlan installs or removes target with dnf, pacman or apk. Unlike apt, these refuse a
-// conflict instead of removing packages, so the change need not be simulated first.
-// If the refusal names another declared package that has yet to be installed or removed,
-// changeWithoutPlan makes that change too, and tries again.
-func (p *Driver) changeWithoutPlan(m *manager, target packageRule, others []packageRule) (string, error) {
-	installed := p.installed
-	command := slices.Concat(m.remove, []string{target.name})
-	if !target.absent {
-		if out, err := p.checkOffered(m, target); err != nil {
-			return out, err
-		}
-		command = append(m.installCommand(target), m.argument(target.name, target.version))
-		if target.minimum != "" && installed[target.name] != "" && m.upgrade != nil {
-			// The package is installed but too old, so use the upgrade command with the same arguments.
-			command = slices.Concat(m.upgrade, command[len(m.install):])
-		}
-		for _, r := range others {
-			needsProtection := r.absent || r.version != ""
-			if m.protect != nil && needsProtection && r.isMet(installed) {
-				command = append(command, m.protect(r))
-			}
-		}
-	}
-
-	// Collect the other declared packages that have yet to be installed or removed, since that may
-	// resolve a refusal. If target is being removed, only other removals can help.
-	waiting := slices.DeleteFunc(slices.Clone(others), func(r packageRule) bool {
-		cannotHelp := target.absent && !r.absent
-		return r.blocked || r.isMet(installed) || cannotHelp
-	})
-	for {
-		out, err := p.run(m, command)
-		if err == nil && !m.kept.matches(out) {
-			return out, nil
-		}
-		i := slices.IndexFunc(waiting, func(r packageRule) bool { return mentions(out, r.name) })
-		if i < 0 {
-			return out, err
-		}
-		r := waiting[i]
-		waiting = slices.Delete(waiting, i, i+1)
-		switch {
-		case target.absent:
-			command = append(command, r.name)
-		case r.absent:
-			if out, err := p.changeWithoutPlan(m, r, waiting); err != nil {
-				return out, fmt.Errorf("cannot remove %s, which conflicts with it: %w", r.name, explainFailure(err, out))
-			}
-		default:
-			if _, err := p.checkOffered(m, r); err == nil {
-				command = append(command, m.argument(r.name, r.version))
-			}
-		}
-	}
-}
-
-// checkOffered verifies that the index has a package of exactly r's name, since the
-// package manager would also accept the name of a virtual package, a group or a file. If the command
-// that searches the index fails, checkOffered returns that command's output with the error.
-func (p *Driver) checkOffered(m *manager, r packageRule) (string, error) {
-	if m.providers == nil {
-		return "", nil
-	}
-	out, err := p.run(m, m.providers(r.name))
-	if err != nil {
-		return out, err
-	}
-	var providers []string
-	for line := range strings.Lines(out) {
-		if f := strings.Fields(line); len(f) > 1 && f[0] == providerMark {
-			if slices.Contains(f[1:], r.name) {
-				return "", nil
-			}
-			providers = append(providers, f[1])
-		}
-	}
-	return "", notOfferedError(packageRule{name: r.name}, providers)
-}
 
 var (
 	errNotInIndex = errors.New("the package index has no package of exactly that name")
@@ -403,38 +185,6 @@ func notOfferedError(r packageRule, providers []string) error {
 		return fmt.Errorf("%w and version; check both, and the package sources", errNotInIndex)
 	}
 	return fmt.Errorf("%w; check the name and the package sources", errNotInIndex)
-}
-
-// run runs one package manager command, retrying while another process holds the lock.
-func (p *Driver) run(m *manager, command []string) (string, error) {
-	return p.runWithin(cmp.Or(p.timeout, installTimeout), m, command)
-}
-
-// runWithin is like run, and kills the command after the given time.
-func (p *Driver) runWithin(timeout time.Duration, m *manager, command []string) (string, error) {
-	via, err := proxy.Load()
-	if err != nil {
-		return "", err
-	}
-	until := time.Now().Add(p.wait)
-	for {
-		// Keep the whole output. If part of a simulation were dropped, a removal could go unnoticed.
-		buffer := &tool.Tail{Limit: 16 << 20}
-		err := tool.RunDetached(cmp.Or(p.background, p.abandoned, context.Background()), buffer, command, timeout,
-			slices.Concat(p.environment, m.environment, via.Environment()))
-		out := via.Redact(buffer.String())
-		if err == nil || !m.locked.matches(out) {
-			return out, err
-		}
-		// The lock may be held by the agent's own background refresh, which must give way.
-		if cancel := cancelBackground.Load(); cancel != nil && p.background == nil {
-			(*cancel)()
-		}
-		if time.Now().After(until) {
-			return out, fmt.Errorf("%w by %s; gave up after %v", errLocked, lockHolder(p.root, m.locks), p.wait)
-		}
-		time.Sleep(lockRetryDelay)
-	}
 }
 
 // explainFailure replaces a bare exit status by the cause that the command printed. Other

@@ -146,7 +146,7 @@ func TestAptReplacesOnlyNamedPackages(t *testing.T) {
 		return names
 	}
 
-	err := p.Install(&resource.Package{Name: "chrony", Replaces: []string{"timesyncd"}})
+	err := packagetest.Install(p, &resource.Package{Name: "chrony", Replaces: []string{"timesyncd"}})
 	if want := `would remove addon; to allow that, declare it with "replaces: [timesyncd, addon]"`; err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("got error %v, want one containing %q", err, want)
 	}
@@ -155,7 +155,7 @@ func TestAptReplacesOnlyNamedPackages(t *testing.T) {
 	}
 
 	// A named package that does not conflict stays.
-	if err := p.Install(&resource.Package{Name: "chrony", Replaces: []string{"timesyncd", "addon", "bystander", "absent"}}); err != nil {
+	if err := packagetest.Install(p, &resource.Package{Name: "chrony", Replaces: []string{"timesyncd", "addon", "bystander", "absent"}}); err != nil {
 		t.Fatal(err)
 	}
 	if d := cmp.Diff([]string{"bystander", "chrony"}, installed()); d != "" {

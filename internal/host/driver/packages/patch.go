@@ -464,7 +464,7 @@ func (r *patchRun) runScripts(command []string) (string, error) {
 	if err := r.noteForThisBoot(installedFile); err != nil {
 		return "", err
 	}
-	return r.runWithin(patchTimeout, r.manager, command)
+	return r.runWithin(patchTimeout, r.manager, command, never)
 }
 
 // verifyVersions checks that all planned updates are installed. oldVersions is nil, or holds the

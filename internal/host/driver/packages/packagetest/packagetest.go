@@ -14,17 +14,22 @@ import (
 // Driver is the part of packages.Driver that the helpers use. This package cannot import
 // the package "packages", whose own tests import this one.
 type Driver interface {
-	Install(*resource.Package) error
+	Change(batch, optional []*resource.Resource) error
 	Read(name string) (resource.State, error)
 	Refresh() error
 	InstalledForTest() (map[string]string, error)
+}
+
+// Install installs one package.
+func Install(p Driver, want *resource.Package) error {
+	return p.Change([]*resource.Resource{{Package: want}}, nil)
 }
 
 // MustInstall installs a package and checks that p.Read then reports it as installed. An empty
 // version means any.
 func MustInstall(t *testing.T, p Driver, name, version string) {
 	t.Helper()
-	if err := p.Install(&resource.Package{Name: name, Version: version}); err != nil {
+	if err := Install(p, &resource.Package{Name: name, Version: version}); err != nil {
 		t.Fatal(err)
 	}
 	current, err := p.Read(name)
@@ -40,7 +45,7 @@ func MustInstall(t *testing.T, p Driver, name, version string) {
 // ExpectInstallError checks that an install fails with an error that contains all the words.
 func ExpectInstallError(t *testing.T, p Driver, name, version string, words ...string) {
 	t.Helper()
-	err := p.Install(&resource.Package{Name: name, Version: version})
+	err := Install(p, &resource.Package{Name: name, Version: version})
 	if err == nil {
 		t.Fatalf("%s %s was installed", name, version)
 	}

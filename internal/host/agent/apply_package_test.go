@@ -1,0 +1,132 @@
+package agent
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api/resource"
+)
+
+// A batchMachine is a machine that records its calls of ChangePackages.
+type batchMachine struct {
+	*machine
+	calls []string // the batch's names, followed by the optional ones in parentheses
+	// needsOptional makes each batch change its optional packages too.
+	needsOptional bool
+}
+
+func (m *batchMachine) ChangePackages(batch, optional []*resource.Resource) error {
+	var names []string
+	for _, r := range batch {
+		names = append(names, r.Package.Name)
+	}
+	for _, r := range optional {
+		names = append(names, "("+r.Package.Name+")")
+	}
+	m.calls = append(m.calls, strings.Join(names, " "))
+	if m.needsOptional {
+		batch = append(batch, optional...)
+	}
+	return m.machine.ChangePackages(batch, nil)
+}
+
+func TestPackagesFormBatches(t *testing.T) {
+	const a, b, c = "{package: {name: a}}, ", "{package: {name: b}}, ", "{package: {name: c}}, "
+	for name, k := range map[string]struct {
+		resources string
+		want      []string
+	}{
+		"neighbors":              {a + b + c, []string{"a b c"}},
+		"a file between":         {a + b + "{file: {path: /f, content: x}}, " + c, []string{"a b (c)", "c"}},
+		"installed between":      {a + "{package: {name: old}}, " + b, []string{"a b"}},
+		"installed first":        {"{package: {name: old}}, " + a + b, []string{"a b"}},
+		"not the agent's":        {a + `{package: {name: old, version: "2"}}, ` + b, []string{"a b"}},
+		"in conflict":            {a + `{package: {name: old, version: "2"}, adopt: true}, ` + b, []string{"a b"}},
+		"taken over":             {a + `{package: {name: old, version: "2"}, adopt: true, resolve: take}`, []string{"a old"}},
+		"absent":                 {a + `{package: {name: old}, absent: true, adopt: true, resolve: take}`, []string{"a old"}},
+		"after a member":         {a + "{package: {name: b}, after: [package:a]}, " + c, []string{"a (b) (c)", "b c"}},
+		"after a failed member":  {"{package: {name: bad}}, {package: {name: b}, after: [package:bad]}", []string{"bad (b)"}},
+		"after a failed file":    {"{file: {path: /bad, content: x}}, " + a + "{package: {name: b}, after: [file:/bad]}, " + c, []string{"a c"}},
+		"a failure is not tried": {a + "{package: {name: bad}}, " + b, []string{"a bad b"}},
+		"the agent first":        {"{package: {name: muster-host}}, " + a + b, []string{"muster-host (a) (b)", "a b"}},
+		"the agent between":      {a + "{package: {name: muster-host}}, " + b, []string{"a b", "muster-host"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := &batchMachine{machine: newFake()}
+			m.resources["package:old"] = resource.State{resource.FieldType: "installed", resource.FieldVersion: "1"}
+			m.broken["package:bad"], m.broken["file:/bad"] = "broken", "broken"
+			d := parseDeclaration(t, "resources: ["+k.resources+"]")
+			if _, err := Apply(Work{Declaration: d}, m, newLedger(m.powerSupply)); err != nil {
+				t.Fatal(err)
+			}
+			if diff := cmp.Diff(k.want, m.calls); diff != "" {
+				t.Errorf("the calls differ (-want +got):\n%s", diff)
+			}
+		})
+	}
+}
+
+// versionedPackages declares three packages at the given version, the last of them outside the batch. Each
+// has a service that restarts with it, and the service "both" restarts with two of them.
+func versionedPackages(version string) string {
+	return strings.ReplaceAll(`resources:
+- package: {name: a, version: "V"}
+- package: {name: b, version: "V"}
+- service: {name: sa, restart_on: [package:a]}
+- service: {name: sb, restart_on: [package:b]}
+- service: {name: both, restart_on: [package:a, package:b]}
+- package: {name: c, version: "V"}
+- service: {name: sc, restart_on: [package:c]}`, "V", version)
+}
+
+func TestKillDuringBatchLosesNoRestart(t *testing.T) {
+	for _, broken := range []resource.Ref{"", "package:a", "package:b"} {
+		for effects, isKilled := 0, true; isKilled; effects++ {
+			m := &batchMachine{machine: newFake(), needsOptional: true}
+			l := newLedger(m.powerSupply)
+			apply(t, m.machine, l, versionedPackages("1"))
+			clear(m.starts)
+			m.broken[broken], m.left = "broken", effects
+			_, err := Apply(Work{Declaration: parseDeclaration(t, versionedPackages("2"))}, m, l)
+			isKilled = errors.Is(err, errPowerLost)
+			m.left = 1 << 30
+			l.crash(effects%2 == 0)
+
+			// Go back to the old version of the broken package, so that only the others ask for restarts.
+			final := versionedPackages("2")
+			if broken != "" {
+				final = strings.Replace(final, broken.Key()+`, version: "2"`, broken.Key()+`, version: "1"`, 1)
+			}
+			apply(t, m.machine, l, final)
+			for service, trigger := range map[resource.Ref]resource.Ref{
+				"service:sa.service": "package:a", "service:sb.service": "package:b", "service:sc.service": "package:c", "service:both.service": "any",
+			} {
+				got := m.starts[service]
+				if got == 0 && trigger != broken {
+					t.Errorf("broken %q, killed after %d effects: %s was not restarted", broken, effects, service)
+				}
+				if got > 0 && trigger == broken && !isKilled {
+					t.Errorf("broken %q: %s was restarted %d times, want 0", broken, service, got)
+				}
+			}
+		}
+	}
+}
+
+func TestFailedPackageOfBatchStaysInConflict(t *testing.T) {
+	m := newFake()
+	l := newLedger(m.powerSupply)
+	m.resources["package:old"] = resource.State{resource.FieldType: "installed", resource.FieldVersion: "1"}
+	m.broken["package:old"] = "its own cause"
+	r := apply(t, m, l, `resources: [{package: {name: a}}, {package: {name: old, version: "2"}, adopt: true, resolve: take}, {package: {name: b}}]`)
+	expect(t, r, resource.OutcomeFailed, "changed package:a created", "failed package:old", "changed package:b created")
+	if got := r.Lines[1].Reason; got != "its own cause" {
+		t.Errorf("got the reason %q, want the package's own cause", got)
+	}
+	if !l.now["package:old"].Conflict {
+		t.Error("the unchanged package is no longer in conflict")
+	}
+}

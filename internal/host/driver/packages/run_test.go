@@ -1,0 +1,105 @@
+package packages
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/driver/packages/packagetest"
+	"muster.internal/internal/testbed"
+)
+
+var twoPackages = []*resource.Resource{{Package: &resource.Package{Name: "a"}}, {Package: &resource.Package{Name: "b"}}}
+
+func TestCancelEndsATransferThatHangs(t *testing.T) {
+	t.Parallel()
+	for name, suffix := range map[string]string{"refresh": "/Packages", "download": ".deb"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			p, root := newAptFixture(t)
+			packagetest.OfferDebs(t, root, deb("a", "1"), deb("b", "1"))
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			mirror := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if !strings.HasSuffix(r.URL.Path, suffix) {
+					http.ServeFile(w, r, filepath.Join(root, "repo", r.URL.Path))
+					return
+				}
+				cancel()
+				<-t.Context().Done()
+			}))
+			t.Cleanup(mirror.Close)
+			packagetest.WriteBelow(t, root, map[string]string{
+				"etc/apt/sources.list":      "deb [trusted=yes] " + mirror.URL + " ./\n",
+				"etc/apt/apt.conf.d/direct": `Acquire::http::Proxy "DIRECT"; Acquire::http::Timeout "3600";`,
+			})
+			if err := p.CancelWith(ctx).Change(twoPackages, nil); !errors.Is(err, context.Canceled) {
+				t.Errorf("got %v, want a cancellation", err)
+			}
+			packagetest.ExpectInstalled(t, p, "")
+		})
+	}
+}
+
+func TestCancelEndsTheWaitForTheLock(t *testing.T) {
+	t.Parallel()
+	p, root := newAptFixture(t)
+	packagetest.OfferDebs(t, root, deb("a", "1"), deb("b", "1"))
+	lock, err := os.Create(filepath.Join(root, "var/lib/dpkg/lock-frontend"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer lock.Close()
+	if err := unix.FcntlFlock(lock.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK}); err != nil {
+		t.Fatal(err)
+	}
+	if current, err := p.Read("dpkg"); current == nil {
+		t.Errorf("while the lock is held, Read returned nil and %v, want the package", err)
+	}
+	p.wait = time.Hour
+	err = cancelChangeAt(t, p, filepath.Join(root, "run/muster-host-apt*"))()
+	if !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v, want a cancellation", err)
+	}
+}
+
+func TestCancelNeverInterruptsDpkg(t *testing.T) {
+	t.Parallel()
+	p, root := newAptFixture(t)
+	script := fmt.Sprintf("#!/bin/sh\ncd %s; touch running; while [ -e running ]; do sleep 0.01; done", root)
+	packagetest.OfferDebs(t, root, deb("a", "1", script), deb("b", "1"))
+	running := filepath.Join(root, "running")
+	result := cancelChangeAt(t, p, running)
+	if err := os.Remove(running); err != nil {
+		t.Fatal(err)
+	}
+	if err := result(); err != nil {
+		t.Errorf("got %v, want the change to succeed", err)
+	}
+	packagetest.ExpectInstalled(t, p, "a=1 b=1")
+}
+
+// cancelChangeAt starts to install twoPackages, and cancels that once a file matches the glob pattern.
+// The returned function waits for the result of the change.
+func cancelChangeAt(t *testing.T, p *Driver, pattern string) (result func() error) {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	done := make(chan error, 1)
+	go func() { done <- p.CancelWith(ctx).Change(twoPackages, nil) }()
+	testbed.WaitFor(t, pattern+" exists", func() bool {
+		matches, _ := filepath.Glob(pattern)
+		return len(matches) > 0
+	})
+	return func() error { return <-done }
+}
