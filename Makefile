@@ -110,7 +110,7 @@ benchmarks: ## run the benchmarks of docs/contributing/benchmarks.md and write i
 bench: ## compare the booter with Kea, coredhcp, dnsmasq, atftpd and nginx; needs root (BENCH='-rounds 3')
 	scripts/bench-netboot $(BENCH)
 
-bench-host: ## compare the agent's apply with CFEngine and Puppet; needs root (BENCH='-rounds 3 -puppet 1')
+bench-host: ## compare the agent's apply with CFEngine, Puppet and apt-get; needs root (BENCH='-rounds 3 -puppet 1')
 	scripts/bench-host $(BENCH)
 
 bench-control: ## load one musterd with a working fleet of 1,000 simulated agents (BENCH='-hosts 10000')

@@ -3,10 +3,11 @@
 // Host benchmarks `muster-host apply` against CFEngine, Puppet and a minimal baseline,
 // the "floor". In each round, each tool creates the same files, directories and
 // packages, verifies them unchanged, and repairs drift. Medians are compared only
-// within one run, because absolute figures depend on the machine. Finally it measures
-// an idle agent that is connected to a control plane.
+// within one run, because absolute figures depend on the machine. It then compares the
+// agent with apt-get in installing packages. Each tool gets a fresh Debian root for each
+// round. Finally it measures an idle agent that is connected to a control plane.
 //
-// It must run as root. Tools that are not installed are reported and skipped.
+// It must run as root, and needs mmdebstrap.
 package main
 
 import (
@@ -64,13 +65,18 @@ func run(s settings) error {
 	if err != nil {
 		return err
 	}
-	w := workload{dir: dir, files: s.files, directories: s.directories}
-	tools, missing, err := w.prepareTools(host)
+	base, err := buildBase()
 	if err != nil {
 		return err
 	}
-	for _, name := range missing {
-		fmt.Printf("skipped, not installed: %s\n", name)
+	w := workload{dir: dir, base: base, files: s.files, directories: s.directories}
+	hostInRoot, err := w.copyProgram(host)
+	if err != nil {
+		return err
+	}
+	tools, err := w.prepareTools(hostInRoot)
+	if err != nil {
+		return err
 	}
 	if s.puppetRounds == 0 {
 		tools = slices.DeleteFunc(tools, func(t *tool) bool { return t.name == "Puppet" })
@@ -80,7 +86,7 @@ func run(s settings) error {
 			if t.name == "Puppet" && round >= s.puppetRounds {
 				continue
 			}
-			if err := t.runRound(w); err != nil {
+			if err := w.inFreshRoot(func(root freshRoot) error { return t.runRound(w, root) }); err != nil {
 				return fmt.Errorf("%s: %w", t.name, err)
 			}
 		}
@@ -95,6 +101,9 @@ func run(s settings) error {
 		return err
 	}
 	checkGoals(&measured, tools, program.Size())
+	if err := w.measureInstall(os.Stdout, hostInRoot, s.rounds, &measured); err != nil {
+		return err
+	}
 	if s.idle > 0 {
 		i, err := measureIdle(s, dir, host)
 		if err != nil {

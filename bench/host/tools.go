@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"runtime/debug"
 	"strings"
@@ -25,6 +24,7 @@ var packages = strings.Fields("base-files bash coreutils dash debianutils diffut
 // Each tool works in its own subdirectory of dir.
 type workload struct {
 	dir                string
+	base               string // the Debian root that each round copies
 	files, directories int
 }
 
@@ -45,12 +45,16 @@ func fileContent(number string) string {
 	return b.String()
 }
 
-// prepareTools writes each tool's configuration, and returns the installed tools and
-// the names of the tools that are not installed. host is the path of muster-host.
-func (w workload) prepareTools(host string) (tools []*tool, missing []string, err error) {
+// prepareTools writes each tool's configuration, and returns the tools. host is the path of muster-host
+// inside the root.
+func (w workload) prepareTools(host string) (tools []*tool, err error) {
 	self, err := os.Executable()
 	if err != nil {
-		return nil, nil, err
+		return nil, err
+	}
+	self, err = w.copyProgram(self)
+	if err != nil {
+		return nil, err
 	}
 	at := func(name string) string { return filepath.Join(w.dir, name) }
 	for _, t := range []struct {
@@ -64,12 +68,8 @@ func (w workload) prepareTools(host string) (tools []*tool, missing []string, er
 			"puppet", "apply", "--confdir", at("puppet-conf"), "--vardir", at("puppet-var"), at("site.pp"),
 		}},
 	} {
-		if _, err := exec.LookPath(t.command[0]); err != nil {
-			missing = append(missing, t.name)
-			continue
-		}
 		if err := os.WriteFile(at(t.file), []byte(t.text), 0o600); err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		tools = append(tools, &tool{name: t.name, command: t.command})
 	}
@@ -79,10 +79,10 @@ func (w workload) prepareTools(host string) (tools []*tool, missing []string, er
 	}
 	for name, text := range templates {
 		if err := os.WriteFile(at(name), []byte(text), 0o600); err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 	}
-	return tools, missing, nil
+	return tools, nil
 }
 
 // floorList returns the input of runFloor, the minimal implementation that serves as the baseline.
@@ -181,7 +181,7 @@ type tool struct {
 }
 
 // runRound measures each phase once and verifies the result.
-func (t *tool) runRound(w workload) error {
+func (t *tool) runRound(w workload, system freshRoot) error {
 	root := w.toolDir(t.name)
 	for _, dir := range []string{root, filepath.Join(w.dir, "state")} {
 		// Move the previous round's files aside instead of deleting them, because ext4 allocates
@@ -199,7 +199,7 @@ func (t *tool) runRound(w workload) error {
 				}
 			}
 		}
-		if err := t.measurePhase(p); err != nil {
+		if err := t.measurePhase(system, p); err != nil {
 			return err
 		}
 		if err := w.checkFiles(root); err != nil {
@@ -224,8 +224,8 @@ func (w workload) checkFiles(root string) error {
 }
 
 // measurePhase runs the tool once, and records its CPU time, wall time and peak memory for phase p.
-func (t *tool) measurePhase(p phase) error {
-	cmd := exec.Command(t.command[0], t.command[1:]...)
+func (t *tool) measurePhase(system freshRoot, p phase) error {
+	cmd := system.command(t.command...)
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
 	if err := resetPeakMemory(); err != nil {

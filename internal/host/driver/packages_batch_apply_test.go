@@ -99,8 +99,8 @@ func TestAptBatchKeepsEachPackagesRecommendations(t *testing.T) {
 }
 
 func TestAptBatchInstallsNoSubstitute(t *testing.T) {
-	h := newAptHost(t, "Package: app\nVersion: 1\nDepends: exim | postfix", "Package: exim\nVersion: 1", "Package: postfix\nVersion: 1",
-		"Package: web\nVersion: 1\nDepends: lib", "Package: lib\nVersion: 1")
+	h := newAptHost(t, "Package: app\nVersion: 1\nEssential: yes\nDepends: exim | postfix", "Package: exim\nVersion: 1",
+		"Package: postfix\nVersion: 1", "Package: web\nVersion: 1\nDepends: lib", "Package: lib\nVersion: 1")
 	packagetest.MustInstall(t, h.packages, "app", "")
 	h.Apply(`{package: {name: exim}, `+hosttest.TakeAbsent+`}, {package: {name: web}}`, "would install postfix in its place", "changed created")
 	h.expectPackages("app=1 exim=1 lib=1 web=1")

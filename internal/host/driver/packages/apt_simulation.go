@@ -317,23 +317,22 @@ func (s *aptSolver) checkInstalls(plan aptPlan) error {
 
 // substitutes returns the undeclared packages that a plan installs in place of targets that it removes.
 func (s *aptSolver) substitutes(plan aptPlan) []string {
-	removals := slices.DeleteFunc(slices.Clone(s.targets), func(r packageRule) bool { return !r.absent })
-	extra := s.undeclaredInstalls(plan)
-	if len(removals) == 0 || len(extra) == 0 {
+	isRemoval := func(r packageRule) bool { return r.absent }
+	if !slices.ContainsFunc(s.targets, isRemoval) {
 		return nil
 	}
-	if len(removals) < len(s.targets) {
-		// The packages may be dependencies of the other targets. Only a simulation without those can tell.
-		// If that fails, it lists no packages, and the removals are possible only with the other targets.
-		output, _ := s.driver.run(s.manager, append(s.command(removals), "--simulate"))
-		alone := parseSimulation(output, removals[0].name)
-		return slices.DeleteFunc(extra, func(name string) bool { return alone.installs[name] == "" })
+	extra := s.undeclaredInstalls(plan)
+	installs := slices.DeleteFunc(slices.Clone(plan.request), isRemoval)
+	if len(extra) == 0 || len(installs) == 0 {
+		return extra
 	}
-	isNew := func(r packageRule) bool { return !r.absent && s.installed[r.name] == "" }
-	if slices.ContainsFunc(plan.request, isNew) {
-		return nil // a declared package is the replacement, and has dependencies of its own
+	// Only a simulation without the removals can tell which of the packages are dependencies of the installs.
+	output, err := s.driver.run(s.manager, append(s.command(installs), "--simulate"))
+	if err != nil {
+		return nil // the installs are possible only with the removals, so they replace the removed packages
 	}
-	return extra
+	dependencies := parseSimulation(output, installs[0].name).installs
+	return slices.DeleteFunc(extra, func(name string) bool { return dependencies[name] != "" })
 }
 
 // undeclaredInstalls returns the new packages that a plan installs without being asked to.

@@ -102,6 +102,10 @@ var aptGet = []string{"apt-get", "-q", "-y", "-o", "Dpkg::Options::=--force-conf
 	"-o", "DPkg::Lock::Timeout=20", "-o", "APT::Color=0", "-o", "APT::Cmd::Pattern-Only=true", "-o", "APT::Get::AutomaticRemove=false",
 	"-o", "APT::Keep-Downloaded-Packages=false", "-o", "Dpkg::Use-Pty=0"}
 
+// aptUpdate leaves apt's binary cache alone. apt-get would otherwise rebuild the cache even if no list has
+// changed. The next command that needs the cache rebuilds it if necessary.
+var aptUpdate = slices.Concat(aptGet, []string{"-o", "pkgCacheFile::Generate=false", "update"})
+
 var dnf = []string{"dnf", "-q", "-y", "--setopt=exit_on_lock=True"}
 
 // managers holds the supported package managers, keyed by their name in inventory.Profile.PackageManager.
@@ -112,7 +116,7 @@ var managers = map[string]*manager{
 		format:       api.DebPackage,
 		describeFile: []string{"dpkg-deb", "--show", "--showformat=${Package} ${Version} ${Architecture}\n"},
 		installFile:  []string{"dpkg", "--force-confdef", "--force-confold", "--install"},
-		refresh:      slices.Concat(aptGet, []string{"update"}),
+		refresh:      aptUpdate,
 		sources:      []string{"etc/apt", "usr/share/keyrings", "var/lib/dpkg/arch"},
 		install:      slices.Concat(aptGet, []string{"install"}),
 

@@ -38,7 +38,10 @@ Version: 1
 Maintainer: nobody
 Description: sets the native architecture
 `
+	// apt has no binary cache here, because it would miss a change that keeps a list's size within one second.
 	const configuration = `Dir %q;
+Dir::Cache::pkgcache "";
+Dir::Cache::srcpkgcache "";
 Dir::State::status %q;
 DPkg::Options:: "--root=%s";
 DPkg::Options:: "--force-script-chrootless";
