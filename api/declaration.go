@@ -161,8 +161,11 @@ type PlacementHealth struct {
 	// the node's declaration that is then in effect.
 	Generation int64 `json:"generation,omitempty"`
 	// Failing is set if the latest probe failed, but too few probes have failed in a row to change
-	// Healthy.
+	// Healthy or Serving.
 	Failing bool `json:"failing,omitempty"`
+	// Serving is set if the placement is not Healthy because a workload does not run or a disk is
+	// read-only, but passes its health check and has caught up. It then stays in DNS.
+	Serving bool `json:"serving,omitempty"`
 	// Unknown says why this result no longer describes the placement. It is empty if the result is
 	// current. The control plane sets it.
 	Unknown HealthGap `json:"unknown,omitempty"`

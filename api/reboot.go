@@ -138,6 +138,9 @@ type RolloutNode struct {
 	// must not be modified.
 	Difference []string `json:"difference,omitempty"`
 	GivenUp    []string `json:"given_up,omitempty"`
+	// FailedUnits names the units whose logs explain why the node failed its verification. They are among
+	// Difference, or are needed by a unit in it.
+	FailedUnits []string `json:"failed_units,omitempty"`
 }
 
 // ChangedImage reports whether the rollout has begun to work on the node, and gives it an image

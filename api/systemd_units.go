@@ -22,6 +22,8 @@ type Services struct {
 	Starting []string `json:"starting,omitempty"`
 	// Failed has the units of any type that have failed, or that systemd keeps restarting.
 	Failed []string `json:"failed,omitempty"`
+	// Blocked maps each stopped unit that needs a failed unit, directly or not, to that unit.
+	Blocked map[string]string `json:"blocked,omitempty"`
 	// Installed has the services, templates and mounts that have a unit file, other than those that a socket or timer starts.
 	Installed []string `json:"installed,omitempty"`
 	// Declared has the units that the node's current declaration says must be running.

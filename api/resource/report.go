@@ -68,8 +68,8 @@ type Line struct {
 	// Differences lists the fields that were changed, or would be in a dry run.
 	// Contents appear as hashes.
 	Differences []Difference `json:"differences,omitempty"`
-	// Crashed marks a failed service or container that stopped by itself. A crash does not
-	// count as a failure to apply the declaration, so it blocks no other resource and causes no revert.
+	// Crashed marks a failed service or container that stopped by itself. A crash does not count as a failure
+	// to apply the declaration, so it blocks no other resource, and causes a revert only in a confirm period.
 	Crashed bool `json:"crashed,omitempty"`
 	// Locked marks an encrypted disk that is waiting for its key, and the resources that depend on
 	// that disk. Their outcome is OutcomeUnknown.

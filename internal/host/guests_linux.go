@@ -27,7 +27,6 @@ func (n *linuxNode) startGuests() (stop func()) {
 		Identity: n.loadPeerIdentity,
 		Log:      n.Log,
 		Changed:  func() { notify(changed) },
-		Apply:    func() { n.monitor.requestApplyFor(agent.TriggerGuest) },
 	})
 	stopWatching := runInBackground(n.ctx, func(ctx context.Context) { n.monitor.watchGuests(ctx, changed) })
 	return func() {
@@ -56,7 +55,7 @@ func (n *linuxNode) loadPeerIdentity() (*tls.Certificate, *x509.CertPool, error)
 
 // watchGuests runs until ctx ends. Each time it receives from the channel changed, it wakes the main loop
 // to report the progress of migrations. If a guest has started or stopped, it also checks the health
-// of the placements at once.
+// of the placements at once, which requests an apply if the guest should be running.
 func (m *monitor) watchGuests(ctx context.Context, changed <-chan struct{}) {
 	var statesAtLastProbe []resource.GuestState
 	for {

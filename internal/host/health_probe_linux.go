@@ -9,7 +9,6 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
-	"slices"
 	"strconv"
 	"sync"
 	"syscall"
@@ -18,7 +17,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/agent"
-	"muster.internal/internal/host/driver"
 	"muster.internal/internal/host/linux"
 	"muster.internal/internal/host/nodeclient"
 	"muster.internal/internal/host/vm"
@@ -27,35 +25,43 @@ import (
 const (
 	probeTimeout        = 2 * time.Second
 	maxConcurrentProbes = 8
-	diskPollInterval    = 10 * time.Second
 )
 
-// A monitor runs the placements' health checks and polls the declared disks in the background. It sets no
-// timer while the declaration has neither health checks nor disks.
+// A monitor runs the placements' health checks, and reads the declared workloads and disks, in the background.
+// It requests an apply if a reading differs from the last one's result. It sets no timer while the declaration
+// has none of the three.
 type monitor struct {
-	boot         string                           // the kernel's boot ID
-	diskPresence func([]resource.DataDisk) string // summarizes which disks are present
+	boot         string // the kernel's boot ID
+	machine      monitoredMachine
 	runCommand   commandFunc
 	tasks        *taskRunner
 	warnings     *warningRunner
 	updates      nodeclient.Waker // wakes the main loop: there is something to report, or a reason to reconcile
-	reconfigured chan struct{}    // signals a new declaration
+	reconfigured chan struct{}    // signals that the time of the next round may have changed
 
 	guests *vm.Host // nil in some tests
 
 	round sync.Mutex // serializes probes, so that results are recorded in order
 
-	mu         sync.Mutex // guards the fields below
-	tracker    agent.HealthTracker
-	disks      []resource.DataDisk
-	presence   string   // result of the last diskPresence call
-	trigger    string   // why the main loop should apply the declaration again, or ""; see takeTrigger
-	applies    int      // counts calls of setDeclaration
-	supervised []string // IDs of the placements whose containers only the agent restarts
+	mu       sync.Mutex // guards the fields below
+	tracker  agent.HealthTracker
+	watcher  agent.Watcher
+	disks    []resource.DataDisk
+	presence string // the latest result of monitoredMachine.diskPresence
+	trigger  string // why the main loop should apply the declaration again, or ""; see takeTrigger
+	applies  int    // counts calls of setDeclaration
 }
 
-func newMonitor(boot string, diskPresence func([]resource.DataDisk) string) *monitor {
-	m := &monitor{boot: boot, diskPresence: diskPresence, reconfigured: make(chan struct{}, 1)}
+// A monitoredMachine holds the functions with which a monitor reads the machine.
+type monitoredMachine struct {
+	runStates    func(context.Context, []resource.Ref) map[resource.Ref]agent.RunState
+	diskPresence func([]resource.DataDisk) string // summarizes which disks are present
+	address      func() string
+	isUpdated    func() bool // see agent.System.Updated
+}
+
+func newMonitor(boot string, machine monitoredMachine) *monitor {
+	m := &monitor{boot: boot, machine: machine, reconfigured: make(chan struct{}, 1)}
 	m.tasks = &taskRunner{monitor: m, wake: make(chan struct{}, 1), kill: map[*agent.Task]context.CancelFunc{}}
 	m.warnings = &warningRunner{monitor: m, wake: make(chan struct{}, 1)}
 	return m
@@ -88,33 +94,51 @@ func (m *monitor) waitUntilDue(ctx context.Context) bool {
 	}
 }
 
-// nextDelay returns the time until the next probes or the next poll of the disks. It returns false if
-// there is nothing to monitor.
+// nextDelay returns the time until the next round. It returns false if there is nothing to monitor.
 func (m *monitor) nextDelay() (time.Duration, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	after, ok := m.tracker.NextProbe(momentOf(m.boot), rand.Float64())
-	if len(m.disks) > 0 && (!ok || after > diskPollInterval) {
-		return diskPollInterval, true
-	}
-	return after, ok
+	return m.watcher.NextReading(&m.tracker, momentOf(m.boot), rand.Float64())
 }
 
-// setDeclaration starts monitoring the checks and disks of d, which was applied with
+// beginApply keeps the monitor from requesting applies until the next call of setDeclaration.
+func (m *monitor) beginApply() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.watcher.Suspend()
+	if m.trigger == agent.TriggerMonitor {
+		m.trigger = "" // this apply serves the request
+	}
+}
+
+// setDeclaration starts monitoring the checks, workloads and disks of d, which was applied with
 // the result r.
 func (m *monitor) setDeclaration(d *resource.Declaration, r resource.Report) {
 	disks := declaredDisks(d)
-	presence := ""
-	if len(disks) > 0 {
-		presence = m.diskPresence(disks)
-	}
+	presence := m.readPresence(disks)
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.tracker.Applied(d, r, momentOf(m.boot))
-	m.applies++
 	m.disks, m.presence = disks, presence
-	m.supervised = agent.Supervised(d)
+	m.tracker.Applied(d, r, momentOf(m.boot))
+	m.watcher.Applied(d, r, m.readFacts(), momentOf(m.boot))
+	m.applies++
 	notify(m.reconfigured)
+}
+
+func (m *monitor) readPresence(disks []resource.DataDisk) string {
+	if len(disks) == 0 {
+		return ""
+	}
+	return m.machine.diskPresence(disks)
+}
+
+// readFacts returns the machine's current facts, with the latest reading of its disks. m.mu must be held.
+func (m *monitor) readFacts() agent.Facts {
+	facts := agent.Facts{Disks: m.presence, Address: m.machine.address(), Updated: m.machine.isUpdated()}
+	if net.ParseIP(facts.Address).IsLoopback() {
+		facts.Address = ""
+	}
+	return facts
 }
 
 func declaredDisks(d *resource.Declaration) (all []resource.DataDisk) {
@@ -144,71 +168,84 @@ func notify(c chan struct{}) {
 // probeOnce probes every placement now, including the health commands that are not due yet.
 func (m *monitor) probeOnce(ctx context.Context) { m.probe(ctx, m.tracker.Checks) }
 
-// probe runs one round of probes, polls the declared disks, and wakes the main loop if anything has
+// probe runs one round of probes, reads the workloads and disks, and wakes the main loop if anything has
 // changed. It calls the function targets, with m.mu held, to learn what to probe.
 func (m *monitor) probe(ctx context.Context, targets func() []agent.Target) {
 	m.round.Lock()
 	defer m.round.Unlock()
 	m.mu.Lock()
-	checks, disks, applies := targets(), m.disks, m.applies
+	checks, refs := targets(), m.watcher.Refs()
+	disks, applies := m.disks, m.applies
 	m.mu.Unlock()
 
-	results := probeAll(ctx, checks, m.guests)
-	m.runHealthCommands(ctx, checks, results)
-	presence := ""
-	if len(disks) > 0 {
-		presence = m.diskPresence(disks)
+	results := probeAll(ctx, checks)
+	for _, c := range checks {
+		refs = append(refs, c.Running...)
 	}
+	states := m.machine.runStates(ctx, refs)
+	// The watcher gets the states at once, so that a slow health command does not delay a repair.
+	m.recordStates(ctx, states, m.readPresence(disks), applies)
+	synchronized := linux.ClockSynchronized()
+	for i, c := range checks {
+		results[i] = c.JudgeClock(c.Judge(results[i], states), synchronized)
+	}
+	m.runHealthCommands(ctx, checks, results)
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if ctx.Err() != nil || m.applies != applies {
-		return // the probes were canceled, or their results predate the latest apply
-	}
-	healthyBefore := m.countHealthySupervised()
-	if m.tracker.Record(results, time.Now()) {
-		// The health has changed. If a container that only the agent restarts has just become unhealthy,
-		// request an apply, which restarts it. If it keeps failing, the main loop retries with backoff.
-		if m.countHealthySupervised() < healthyBefore {
-			m.trigger = agent.TriggerContainer
-		}
-		m.updates.Wake()
-	}
-	m.recordDiskPresence(presence)
-}
-
-// recordDiskPresence stores a result of m.diskPresence, and requests an apply if it differs from the
-// previous one. m.mu must be held.
-func (m *monitor) recordDiskPresence(presence string) {
-	if presence != m.presence {
-		m.presence = presence
-		m.trigger = agent.TriggerDisk
+	if m.isCurrent(ctx, applies) && m.tracker.Record(results, time.Now()) {
 		m.updates.Wake()
 	}
 }
 
-// countHealthySupervised counts the healthy placements among m.supervised. m.mu must be held.
-func (m *monitor) countHealthySupervised() (n int) {
-	if len(m.supervised) == 0 {
-		return 0
-	}
-	all, _ := m.tracker.Health()
-	for _, h := range all {
-		if h.Healthy && slices.Contains(m.supervised, h.ID) {
-			n++
-		}
-	}
-	return n
+// isCurrent reports whether the results of a round may be used: it was not canceled, and no apply has ended
+// since it began. applies is the value of m.applies at its start. m.mu must be held.
+func (m *monitor) isCurrent(ctx context.Context, applies int) bool {
+	return ctx.Err() == nil && m.applies == applies
 }
 
-// checkDisks polls the declared disks now. It requests an apply if one was plugged in, unplugged, mounted
+// recordStates passes a round's readings to the watcher. applies is the value of m.applies at the round's start.
+func (m *monitor) recordStates(ctx context.Context, states map[resource.Ref]agent.RunState, presence string, applies int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.isCurrent(ctx, applies) {
+		return
+	}
+	m.presence = presence
+	m.requestApplyIf(m.watcher.Record(states, momentOf(m.boot)))
+	m.recordFacts()
+}
+
+// recordFacts passes the machine's facts to the watcher. m.mu must be held.
+func (m *monitor) recordFacts() {
+	wasWaiting := m.watcher.IsWaiting()
+	m.requestApplyIf(m.watcher.RecordFacts(m.readFacts(), momentOf(m.boot)))
+	if m.watcher.IsWaiting() && !wasWaiting {
+		notify(m.reconfigured) // the next round may be due sooner
+	}
+}
+
+// requestApplyIf requests an apply if the watcher needs one. m.mu must be held.
+func (m *monitor) requestApplyIf(isNeeded bool) {
+	if isNeeded {
+		m.trigger = cmp.Or(m.trigger, agent.TriggerMonitor)
+		m.updates.Wake()
+	}
+}
+
+// checkDisks reads the declared disks now. It requests an apply if one was plugged in, unplugged, mounted
 // or unmounted, or if the keys for encrypted disks have changed.
 func (m *monitor) checkDisks() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if len(m.disks) > 0 {
-		m.recordDiskPresence(m.diskPresence(m.disks))
-	}
+	m.presence = m.readPresence(m.disks)
+	m.recordFacts()
+}
+
+func (m *monitor) deaths() map[resource.Ref]agent.Death {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.watcher.Deaths()
 }
 
 // requestApplyFor wakes the main loop and makes it reconcile, with the given reason.
@@ -219,9 +256,12 @@ func (m *monitor) requestApplyFor(trigger string) {
 	m.updates.Wake()
 }
 
+// takeTrigger returns and withdraws the request for an apply. The main loop calls it before each poll. It reads
+// the machine's facts first, so that a node with nothing else to monitor needs no timer for them.
 func (m *monitor) takeTrigger() (trigger string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.recordFacts()
 	trigger, m.trigger = m.trigger, ""
 	return trigger
 }
@@ -239,13 +279,13 @@ func (m *monitor) health() ([]api.PlacementHealth, bool) {
 	return m.tracker.Health()
 }
 
-// runHealthCommands runs the health command of each target whose entry in results is healthy so far, and
+// runHealthCommands runs the health command of each target whose entry in results has passed so far, and
 // makes that entry unhealthy if the command fails.
 func (m *monitor) runHealthCommands(ctx context.Context, checks []agent.Target, results []agent.Probe) {
 	slots := make(chan struct{}, maxConcurrentProbes)
 	var all sync.WaitGroup
 	for i, c := range checks {
-		if c.Command == nil || !results[i].Healthy {
+		if c.Command == nil || !results[i].Passes() {
 			continue
 		}
 		slots <- struct{}{}
@@ -257,15 +297,12 @@ func (m *monitor) runHealthCommands(ctx context.Context, checks []agent.Target, 
 	all.Wait()
 }
 
-// probeAll probes every target once. Each result combines the target's network health check, whether its
-// workloads are running and, if the target needs that, whether the clock is synchronized.
-func probeAll(ctx context.Context, checks []agent.Target, guests *vm.Host) []agent.Probe {
+// probeAll runs the network health check of every target that has one.
+func probeAll(ctx context.Context, checks []agent.Target) []agent.Probe {
 	results := make([]agent.Probe, len(checks))
 	slots := make(chan struct{}, maxConcurrentProbes)
 	var all sync.WaitGroup
-	var running []resource.Ref
 	for i, c := range checks {
-		running = append(running, c.Running...)
 		if c.Port == 0 {
 			continue // the target has no health check
 		}
@@ -276,11 +313,6 @@ func probeAll(ctx context.Context, checks []agent.Target, guests *vm.Host) []age
 		})
 	}
 	all.Wait()
-	states := driver.RunStates(ctx, running, guests)
-	synchronized := linux.ClockSynchronized()
-	for i, c := range checks {
-		results[i] = c.JudgeClock(c.Judge(results[i], states), synchronized)
-	}
 	return results
 }
 

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -58,7 +59,7 @@ func TestProbe(t *testing.T) {
 	} {
 		checks, want = append(checks, agent.Target{Check: c.check}), append(want, c.want)
 	}
-	for i, p := range probeAll(t.Context(), checks, nil) {
+	for i, p := range probeAll(t.Context(), checks) {
 		if got := fmt.Sprint(p.Healthy, p.CaughtUp, " "+p.Reason); strings.Replace(got, "  ", " ", 1) != want[i] {
 			t.Errorf("%+v: got %s, want %s", checks[i], got, want[i])
 		}
@@ -144,12 +145,14 @@ func TestWatchSleeps(t *testing.T) {
 		t.Fatal(err)
 	}
 	looked := make(chan struct{}, 10)
-	w := newMonitor(boot, func([]resource.DataDisk) string { looked <- struct{}{}; return "" })
+	machine := idleMachine()
+	machine.diskPresence = func([]resource.DataDisk) string { looked <- struct{}{}; return "" }
+	w := newMonitor(boot, machine)
 	if _, any := w.nextDelay(); any {
 		t.Error("an idle monitor set a timer")
 	}
 	w.setDeclaration(&resource.Declaration{Resources: []resource.Resource{{Disk: &resource.DataDisk{ID: "d"}}}}, resource.Report{})
-	if after, any := w.nextDelay(); !any || after != diskPollInterval || len(looked) != 1 {
+	if after, any := w.nextDelay(); !any || after < 9*time.Second || len(looked) != 1 {
 		t.Errorf("disks polled %d times; next delay %v, %v", len(looked), after, any)
 	}
 	w.setDeclaration(&resource.Declaration{}, resource.Report{})
@@ -169,7 +172,9 @@ func TestWatchSeesDisks(t *testing.T) {
 		t.Fatal(err)
 	}
 	there := "here"
-	w := newMonitor(boot, func([]resource.DataDisk) string { return there })
+	machine := idleMachine()
+	machine.diskPresence = func([]resource.DataDisk) string { return there }
+	w := newMonitor(boot, machine)
 	w.setDeclaration(&resource.Declaration{Resources: []resource.Resource{{Disk: &resource.DataDisk{ID: "d"}}}}, resource.Report{})
 	w.probeOnce(context.Background())
 	if trigger := w.takeTrigger(); trigger != "" {
@@ -178,7 +183,7 @@ func TestWatchSeesDisks(t *testing.T) {
 	there = "gone"
 	w.probeOnce(context.Background())
 	testbed.WaitFor(t, "the main loop to be woken", w.updates.Take)
-	if a, b := w.takeTrigger(), w.takeTrigger(); a != "disk" || b != "" {
+	if a, b := w.takeTrigger(), w.takeTrigger(); a != agent.TriggerMonitor || b != "" {
 		t.Errorf("got triggers %q, then %q", a, b)
 	}
 	there = "here again" // a new declaration arrives before the next poll
@@ -188,36 +193,40 @@ func TestWatchSeesDisks(t *testing.T) {
 	}
 }
 
-// An exclusive container has no restart policy, so the agent applies again when it fails.
-func TestFailedExclusiveContainerTriggersAnApply(t *testing.T) {
+// idleMachine returns a machine on which every workload runs, and nothing changes.
+func idleMachine() monitoredMachine {
+	return monitoredMachine{
+		runStates:    func(context.Context, []resource.Ref) map[resource.Ref]agent.RunState { return nil },
+		diskPresence: func([]resource.DataDisk) string { return "" },
+		address:      func() string { return "192.0.2.1" },
+		isUpdated:    func() bool { return false },
+	}
+}
+
+func TestMonitorRequestsAnApply(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct {
-		restart, want string
-		mayStart      []string
-	}{{"", agent.TriggerContainer, []string{"p"}}, {"always", "", []string{"p"}}, {"", "", nil}} {
-		l := listen(t, fmt.Sprintf("127.0.0.1:%d", testbed.Port()))
-		d := &resource.Declaration{
-			Generation: 1, Exclusive: []string{"p"}, MayStart: c.mayStart,
-			Resources: []resource.Resource{{Container: &resource.Container{Name: "job", Image: "job", Restart: c.restart}}},
-			Workloads: []resource.Workload{{ID: "p", Resources: []resource.Ref{"container:job"}}},
-			Checks:    []resource.Check{{ID: "p", Port: portOf(t, l)}},
-		}
-		m := newMonitor("boot", nil)
-		m.setDeclaration(d, resource.Report{})
+	const job = resource.Ref("container:job")
+	dead := func(context.Context, []resource.Ref) map[resource.Ref]agent.RunState {
+		return map[resource.Ref]agent.RunState{job: {Problem: "container job stopped (exit 1)"}}
+	}
+	for name, c := range map[string]struct {
+		change func(*monitor)
+		want   string
+	}{
+		"nothing changes":      {func(*monitor) {}, ""},
+		"a workload dies":      {func(m *monitor) { m.machine.runStates = dead }, agent.TriggerMonitor},
+		"an apply stops it":    {func(m *monitor) { m.beginApply(); m.machine.runStates = dead }, ""},
+		"the address changes":  {func(m *monitor) { m.machine.address = func() string { return "192.0.2.2" } }, agent.TriggerMonitor},
+		"the address is lost":  {func(m *monitor) { m.machine.address = func() string { return "127.0.0.1" } }, ""},
+		"the agent is updated": {func(m *monitor) { m.machine.isUpdated = func() bool { return true } }, agent.TriggerMonitor},
+	} {
+		m := newMonitor("boot", idleMachine())
+		d := &resource.Declaration{Generation: 1, Resources: []resource.Resource{{Container: &resource.Container{Name: "job", Image: "job"}}}}
+		m.setDeclaration(d, resource.Report{Lines: []resource.Line{{Ref: job, Outcome: resource.OutcomeOK}}})
+		c.change(m)
 		m.probeOnce(t.Context())
-		if got := m.takeTrigger(); got != "" {
-			t.Errorf("%+v: trigger %q while it is healthy", c, got)
-		}
-		l.Close()
-		// A child process that another test has just forked holds a copy of the listener until it calls exec.
-		testbed.WaitFor(t, "the port to close", func() bool { return !probeOne(t.Context(), d.Checks[0]).Healthy })
-		for _, want := range []string{c.want, ""} { // further attempts are left to the backoff
-			// After a restart, a single probe changes the verdict.
-			m.setDeclaration(d, resource.Report{Lines: []resource.Line{{Ref: "container:job", Outcome: resource.OutcomeChanged}}})
-			m.probeOnce(t.Context())
-			if got := m.takeTrigger(); got != want {
-				t.Errorf("%+v: trigger %q, want %q", c, got, want)
-			}
+		if got := m.takeTrigger(); got != c.want {
+			t.Errorf("%s: got the trigger %q, want %q", name, got, c.want)
 		}
 	}
 }

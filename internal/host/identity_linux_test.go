@@ -67,7 +67,7 @@ func (b *testHost) openNode(duringApply func()) drivenNode {
 	output := new(strings.Builder)
 	l := &linuxNode{
 		ctx: b.t.Context(), stop: func() {}, e: &env{out: output, err: output, machine: newMachine(slog.New(slog.DiscardHandler))}, dir: b.state, apiKey: c.APIKey,
-		subsystems: subsystems{monitor: newMonitor("", nil)},
+		subsystems: subsystems{monitor: newMonitor("", idleMachine())},
 	}
 	addresses, err := l.e.learnAddresses(b.state, c)
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/cloudinit"
 	"muster.internal/internal/host/hardware"
+	"muster.internal/internal/host/linux"
 	"muster.internal/internal/host/nodeclient"
 	"muster.internal/internal/host/vm"
 )
@@ -31,6 +32,7 @@ type inventoryState struct {
 // inventoryInputs holds the results of cheap checks that show whether the inventory has changed.
 type inventoryInputs struct {
 	disks      string // which declared disks are present
+	address    string
 	hypervisor string // the result of vm.Fingerprint
 	cloudInit  api.CloudInitState
 	localBoot  *api.LocalBoot
@@ -109,7 +111,7 @@ func (n *linuxNode) Inventory() (news nodeclient.Inventory, _ error) {
 func (n *linuxNode) collectIfDue(news *nodeclient.Inventory) error {
 	last, up := &n.inventory, uptime()
 	inputs := inventoryInputs{
-		disks: n.monitor.lastDiskPresence(), hypervisor: vm.Fingerprint(),
+		disks: n.monitor.lastDiskPresence(), address: linux.Address(), hypervisor: vm.Fingerprint(),
 		cloudInit: last.inputs.cloudInit, localBoot: n.efiUpdater.status.Load(),
 	}
 	if result := cloudinit.Result(n.e.linuxMachine().Root); result != nil {

@@ -133,7 +133,16 @@ func uptime() time.Duration {
 	return time.Duration(t.Nano())
 }
 
-func (n *linuxNode) TakeTrigger() (trigger string) { return n.monitor.takeTrigger() }
+// TakeTrigger drops the monitor's requests during a shutdown, which stops the workloads on purpose.
+func (n *linuxNode) TakeTrigger() string {
+	trigger := n.monitor.takeTrigger()
+	if trigger == agent.TriggerMonitor && systemd.IsShuttingDown() {
+		return ""
+	}
+	return trigger
+}
+
+func (n *linuxNode) Deaths() map[resource.Ref]agent.Death { return n.monitor.deaths() }
 
 // credentialCheckInterval is how often a sleeping agent checks for a new credential. An
 // agent with a rejected credential sleeps for minutes, and is the most likely to be

@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/host/driver/packages"
 	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/hardware"
+	"muster.internal/internal/host/linux"
 	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/host/nodeclient"
 	"muster.internal/internal/host/patchjob"
@@ -61,7 +62,13 @@ func (n *linuxNode) startSubsystems() []nodeclient.Subsystem {
 	n.patches = patchjob.NewRunner(ctx, nodeclient.SystemClock{}, n.patch, n.Log)
 	n.logs = logstream.NewServer(ctx, driver.LogSources)
 	n.logs.Console = vm.Console
-	n.monitor = newMonitor(n.boot, m.DataDisks.DiskPresence)
+	n.logs.Causes = driver.FailedRequirements
+	n.monitor = newMonitor(n.boot, monitoredMachine{
+		runStates: func(ctx context.Context, refs []resource.Ref) map[resource.Ref]agent.RunState {
+			return driver.RunStates(ctx, refs, n.monitor.guests, m.DataDisks)
+		},
+		diskPresence: m.DataDisks.DiskPresence, address: linux.Address, isUpdated: n.Updated,
+	})
 	n.monitor.runCommand = n.runModuleCommand
 	all := []nodeclient.Subsystem{
 		n.startQuorum(),
@@ -104,6 +111,7 @@ type monitoring struct {
 func (s monitoring) BeginApply(d *resource.Declaration, trigger string) func(resource.Report, error) {
 	n, dataDisks := s.node, s.node.e.linuxMachine().DataDisks
 	availableBefore := dataDisks.DiskAvailability(declaredDisks(d))
+	n.monitor.beginApply()
 	return func(r resource.Report, _ error) {
 		n.monitor.setDeclaration(d, r)
 		n.monitor.tasks.setDeclaration(d, trigger)
@@ -113,7 +121,7 @@ func (s monitoring) BeginApply(d *resource.Declaration, trigger string) func(res
 		// The monitor notices only what changes from now on, so a disk that came or went during the apply
 		// needs another apply.
 		if availableBefore != dataDisks.DiskAvailability(declaredDisks(d)) {
-			n.monitor.requestApplyFor(agent.TriggerDisk)
+			n.monitor.requestApplyFor(agent.TriggerMonitor)
 		}
 		if slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.IsPoolMembership() }) {
 			n.inventory.makeDue() // the pool may have changed

@@ -64,11 +64,14 @@ type Session struct {
 	LastReport resource.Report
 	// Tracker evaluates the health probes of placements.
 	Tracker agent.HealthTracker
+	// Watcher decides when a workload needs an apply; see Watch.
+	Watcher agent.Watcher
 	// Tasks schedules the commands of modules; see RunTasks.
 	Tasks agent.TaskTracker
 
 	declaredUnits map[string]bool // see agent.DeclaredUnits
 	warnings      agent.WarningTracker
+	trigger       string
 }
 
 // PowerOn starts a new session on the node.
@@ -106,9 +109,28 @@ func (s sessionHooks) AfterPoll(_ context.Context, p *nodeclient.Poll) {
 // Moment returns the machine's time.
 func (l *Session) Moment() agent.Moment { return l.clock.Moment() }
 
-func (l *Session) Reboot() error       { return l.power.Reboot() }
-func (l *Session) PowerOff() error     { return l.power.PowerOff() }
-func (l *Session) TakeTrigger() string { return "" }
+func (l *Session) Reboot() error   { return l.power.Reboot() }
+func (l *Session) PowerOff() error { return l.power.PowerOff() }
+
+func (l *Session) TakeTrigger() (trigger string) {
+	trigger, l.trigger = l.trigger, ""
+	return trigger
+}
+
+func (l *Session) Deaths() map[resource.Ref]agent.Death { return l.Watcher.Deaths() }
+
+// Watch reads the declared workloads once, and reports whether that has requested an apply.
+func (l *Session) Watch() bool {
+	states := map[resource.Ref]agent.RunState{}
+	for _, ref := range l.Watcher.Refs() {
+		states[ref] = l.node.Resources.RunState(ref)
+	}
+	if !l.Watcher.Record(states, l.Moment()) {
+		return false
+	}
+	l.trigger = agent.TriggerMonitor
+	return true
+}
 
 // Probe probes every placement once.
 func (l *Session) Probe(context.Context) {
@@ -122,6 +144,7 @@ func (l *Session) Probe(context.Context) {
 		found[i] = t.JudgeCommand(probe, runCommand(t.Command))
 	}
 	l.Tracker.Record(found, l.Moment().Wall)
+	l.Watch()
 }
 
 // Health runs the module commands that are due, and returns the health of all placements.
@@ -177,6 +200,8 @@ func (l *Session) Apply(d *resource.Declaration, trigger string) (r resource.Rep
 	l.LastReport = r
 	l.declaredUnits = agent.DeclaredUnits(d)
 	l.Tracker.Applied(d, r, l.Moment())
+	l.Watcher.Applied(d, r, agent.Facts{}, l.Moment())
+	l.trigger = ""
 	l.Tasks.Applied(d, trigger, l.Moment().Up)
 	l.warnings.Applied(d)
 	return r, err

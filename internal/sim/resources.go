@@ -32,6 +32,8 @@ type FakeResources struct {
 	Pull func(*resource.Container) error
 	// Start, if set, returns why a container exits right after its start, or nil.
 	Start func(*resource.Container) error
+	// HasCrashed, if set, reports whether a workload that was started has since exited by itself.
+	HasCrashed func(resource.Ref) bool
 	// Pool, if set, holds the state of the pool membership resources, in place of Entries.
 	Pool PoolMembership
 	// Clock is the machine's clock.
@@ -195,7 +197,25 @@ func (g *FakeResources) Read(ref resource.Ref) (resource.State, error) {
 		// The disk is still mounted but can no longer be read, for example because it was pulled.
 		state[resource.FieldID], state[resource.FieldIdentity] = resource.Gone, ""
 	}
+	if g.hasCrashed(ref) {
+		state[resource.FieldRunning], state[resource.FieldFailure] = "no", "its program exited"
+	}
 	return state, nil
+}
+
+func (g *FakeResources) hasCrashed(ref resource.Ref) bool {
+	return g.HasCrashed != nil && g.Entries[ref].Running() && g.HasCrashed(ref)
+}
+
+// RunState returns what the agent's monitor reads about a workload or a disk. A simulated disk is always writable.
+func (g *FakeResources) RunState(ref resource.Ref) agent.RunState {
+	switch {
+	case ref == g.Unreadable:
+		return agent.RunState{Unknown: true, Problem: "input/output error"}
+	case ref.Kind() == resource.KindDisk, g.Entries[ref].Running() && !g.hasCrashed(ref):
+		return agent.RunState{}
+	}
+	return agent.RunState{Problem: fmt.Sprintf("%s %s is not running", ref.Kind(), ref.Key())}
 }
 
 // Create implements agent.Resources.

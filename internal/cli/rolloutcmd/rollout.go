@@ -116,6 +116,7 @@ use its ID.`,
 				return waitErr
 			}
 			if err := rolloutFailure(d.Rollout); err != nil {
+				printEvidence(ctx, a, f, d)
 				return err
 			}
 			return checkNotRolledBack(ctx, f, ref, d.Rollout)

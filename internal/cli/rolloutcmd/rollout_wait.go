@@ -72,6 +72,7 @@ func WaitForRollout(a *cmdutil.App, f api.Fleet, r *api.Rollout) cmdutil.Conditi
 		}
 		*r = d.Rollout
 		cmdutil.NoteExit(ctx, work.RolloutExit(r))
+		printEvidence(ctx, a, f, d)
 		return checkRollout(a, d)
 	}
 }
@@ -115,6 +116,7 @@ func checkModule(ctx context.Context, a *cmdutil.App, f api.Fleet, name string, 
 	if hasRollout && !isAbandoned {
 		started[name] = started[name] || d.ID != ""
 		cmdutil.NoteExit(ctx, work.RolloutExit(&d.Rollout))
+		printEvidence(ctx, a, f, d)
 		return checkRollout(a, d)
 	}
 

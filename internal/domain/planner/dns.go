@@ -197,6 +197,8 @@ func (p *plan) refreshRecord(placement placementRef) *record {
 		r.Restarting, r.Withdrawal = true, nil
 	}
 	r.Since = pl.Since
+	// A placement is published for as long as it passes its checks, even if one of its workloads has died.
+	passesCheck := n.isDoubtful(placement.at) && n.seen().findPlacement(pl.ID, placement.at).Serves
 	switch {
 	case r.Port == 0:
 		r.condition, r.Restarting = conditionDown, false
@@ -208,9 +210,11 @@ func (p *plan) refreshRecord(placement placementRef) *record {
 		r.condition = conditionDisconnected
 	case n.input.Held:
 		r.condition = conditionUnchanged
+	case passesCheck && n.isDoubtfulButPassing(placement.at):
+		r.condition, r.Restarting = conditionHealthy, false
 	case r.Restarting && pl.Unverified != nil && !p.hasMissed(pl.Unverified.StartedAt, startupGrace):
 		r.condition = conditionRestarting
-	case n.isServing(placement.at) && !r.Restarting:
+	case (n.isServing(placement.at) || passesCheck) && !r.Restarting:
 		r.condition = conditionUnchanged
 	default:
 		r.condition = conditionDown

@@ -199,8 +199,10 @@ type SeenPlacement struct {
 	CaughtUp bool   // it has caught up with its replicas, or has nothing to catch up with
 	Reason   string // why the placement is unhealthy or has not caught up with its replicas
 	// Doubtful means that the placement is not Healthy, but no probe has found it down. For example, a
-	// process usually keeps serving when one of its files cannot be changed.
+	// process usually keeps serving when one of its files cannot be changed, or a helper of it has died.
 	Doubtful bool
+	// Serves means that the placement is Doubtful, and that its agent's verdict is that it passes its checks.
+	Serves bool
 	// Answers means that the placement is Doubtful, and has passed its latest probe or has nothing to probe.
 	Answers bool
 	// Outdated means that Healthy and CaughtUp come from a probe made before the

@@ -331,7 +331,10 @@ func (o *observer) applyDoubt(seen *SeenPlacement, r *blueprint.Renderer, p *api
 		isComplete := health.RanCommand || !r.HasHealthCommand(p)
 		passed = isComplete && !health.Failing && health.Generation >= p.Since
 	}
-	seen.Doubtful = health == nil || health.Healthy && health.CaughtUp
+	if health != nil {
+		seen.Serves = health.Serving || health.Healthy && health.CaughtUp
+	}
+	seen.Doubtful = health == nil || seen.Serves
 	seen.Answers = seen.Doubtful && passed && !o.restarting
 }
 

@@ -182,7 +182,7 @@ func (rr *rebootRollout) setStep(entry *api.RolloutNode, step api.RebootStep, re
 	entry.Step, entry.StepAt = step, rr.input.CreatedAt
 	entry.Reason, entry.Deferral = reason, ""
 	entry.HealthyAt, entry.LastStart = time.Time{}, 0
-	entry.Difference = nil
+	entry.Difference, entry.FailedUnits = nil, nil
 	rr.rollout.ProgressAt = rr.input.CreatedAt
 	rr.rolloutsChanged = true
 	rr.reportDone(subject{node: entry.ID},

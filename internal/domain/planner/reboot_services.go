@@ -112,6 +112,7 @@ func (rr *rebootRollout) retry(entry *api.RolloutNode, n *node) {
 type serviceVerdict struct {
 	problem string   // empty if the services are as they were
 	units   []string // the names of the services that differ
+	causes  []string // the units whose logs explain that
 	// settled means that the differing services have had servicesGrace to come up, and none is still starting.
 	settled   bool
 	lastStart int64 // the latest start time among the services that must run; see api.RolloutNode.LastStart
@@ -152,6 +153,14 @@ func compareServices(before, now *api.Services, entry *api.RolloutNode, rebooted
 	starting := false
 	add := func(name, problem string) {
 		v.units = append(v.units, name)
+		cause := name
+		if needed := now.Blocked[name]; needed != "" {
+			cause = needed
+			problem += " because " + needed + " has failed"
+		}
+		if !slices.Contains(v.causes, cause) {
+			v.causes = append(v.causes, cause)
+		}
 		problems = append(problems, name+" "+problem)
 	}
 	running := map[string]api.RunningService{}
@@ -228,6 +237,7 @@ func (rr *rebootRollout) failForServices(entry *api.RolloutNode, n *node, v serv
 	}
 	rr.fail(entry, "after %s, %s%s", change, v.problem, advice)
 	entry.Difference = differing.Difference
+	entry.FailedUnits = v.causes[:min(len(v.causes), api.MaxLogExcerpts)]
 	return true
 }
 

@@ -331,6 +331,9 @@ func (p *plan) detectFailures(mod *moduleState) {
 		}
 		reason := ""
 		switch v := pl.Unverified; {
+		case v == nil && watchVerified && n.wasReverted(pl): // a confirm period can outlast the verification
+			reason = describeRevert(n.revertOf(pl))
+			n.editPlacement(r.at).Unverified = p.newVerification(n, true)
 		case v == nil:
 			if watchVerified && n.isUnhealthy(r.at) && !n.isLocked(r.at) { // a locked disk is not the revision's fault
 				reason = "it became unhealthy" + reasonSuffix(n.currentReport(r.at).Reason)

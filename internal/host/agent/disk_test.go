@@ -33,7 +33,7 @@ func TestDiskDisappearsAndReturns(t *testing.T) {
 	}
 	apply := func(dry bool) string {
 		m.log, m.now = nil, m.now.Add(time.Minute)
-		r, err := Apply(Work{Declaration: &d, Trigger: TriggerDisk, DryRun: dry}, m, l)
+		r, err := Apply(Work{Declaration: &d, Trigger: TriggerMonitor, DryRun: dry}, m, l)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -51,9 +51,11 @@ type Applier interface {
 	// ApplyShared writes the node's copy of the DNS zone or of the overlay's peer list, as selected by name,
 	// into the files that d declares for it. See the function ApplyShared. Apply does the same for both.
 	ApplyShared(d *resource.Declaration, name string) error
-	// TakeTrigger returns the trigger, such as TriggerDisk, of a local event that calls for a reconcile, and
+	// TakeTrigger returns the trigger, such as TriggerMonitor, of a local event that calls for a reconcile, and
 	// then forgets the event. It returns "" if there was none.
 	TakeTrigger() (trigger string)
+	// Deaths returns the result of Watcher.Deaths.
+	Deaths() map[resource.Ref]Death
 	// LedgerLost reports whether the ledger, the agent's record of the resources that it manages on this
 	// machine, is missing or incomplete.
 	LedgerLost() (bool, error)

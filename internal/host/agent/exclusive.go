@@ -157,14 +157,3 @@ func withoutAutostart(r *resource.Resource) *resource.Resource {
 	}
 	return &manual
 }
-
-// Supervised returns the IDs of the exclusive placements in d.MayStart that have a container without
-// a restart policy. The runtime does not restart such a container when it exits, so the agent must.
-func Supervised(d *resource.Declaration) []string {
-	return slices.DeleteFunc(slices.Clone(d.MayStart), func(id string) bool {
-		return !slices.ContainsFunc(d.WorkloadOf(id), func(ref resource.Ref) bool {
-			r := d.Find(ref)
-			return r != nil && r.Container != nil && r.Container.Restart == ""
-		})
-	})
-}

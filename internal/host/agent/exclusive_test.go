@@ -155,7 +155,7 @@ func TestCrashedExclusiveContainerIsRestarted(t *testing.T) {
 	exclusive := func(w *Work) {
 		d := w.Declaration
 		d.Workloads = []resource.Workload{{ID: "one", Resources: []resource.Ref{job}}}
-		d.Exclusive, d.MayStart, w.Trigger = []string{"one"}, []string{"one"}, TriggerContainer
+		d.Exclusive, d.MayStart, w.Trigger = []string{"one"}, []string{"one"}, TriggerMonitor
 	}
 	m := newFake()
 	l := newLedger(m.powerSupply)

@@ -31,6 +31,9 @@ type Probe struct {
 	Healthy  bool
 	CaughtUp bool
 	Reason   string // why the placement is unhealthy or has not caught up with its replicas
+	// Serving means that the placement is not Healthy because of a workload or a disk, but passes its
+	// checks and has caught up.
+	Serving bool
 	// Instance identifies the current run of the placement's services and containers, and
 	// changes when one restarts. It is empty if unknown.
 	Instance string
@@ -39,11 +42,15 @@ type Probe struct {
 	NoAnswer bool
 }
 
+// Passes reports whether no check of the placement has failed.
+func (p Probe) Passes() bool { return p.Healthy || p.Serving }
+
 // A Target is what the agent probes for one placement. Port is 0 if the placement has no
 // health check.
 type Target struct {
 	resource.Check
 	Running []resource.Ref // services and containers that must be running
+	Disks   []resource.Ref // disks that must be writable
 	Clock   bool           // the node's clock must be synchronized
 	// Command is the module's health command, or nil. Environment holds the command's variables.
 	Command, Environment []string
@@ -56,22 +63,27 @@ const (
 	CrashLoopUptime   = 30 * time.Second
 )
 
-// A RunState is the observed state of a service or container.
+// A RunState is the observed state of a workload or a disk.
 type RunState struct {
-	Problem  string // why it is not running; empty if it is
+	Problem  string // why the workload is not running, or the disk is not writable; empty if it is
 	Instance string // changes with every start; empty if unknown
+	Restarts int    // how often systemd or the container runtime has restarted it by itself
 	// Unknown means that the state could not be read. Problem then holds the error.
 	Unknown bool
 	// Finished means that it is a oneshot service that has ended. That is no problem, but it has no process.
 	Finished bool
+	// Changing means that it is starting or stopping, or waits for an automatic restart. Exited marks the last.
+	Changing, Exited bool
+	// Migrating means that it is a guest that has left for another node, or has yet to arrive.
+	Migrating bool
 }
 
 // Judge returns the target's probe result. checkResults is the result of the target's health check, if
-// it has one, and the map has the states of the node's services and containers. If the target has a
-// health check, that check decides whether it is healthy, as long as any workload may have given the answer.
-// Otherwise all its workloads must be running. A workload whose state is unknown is ignored if the target has a health command.
+// it has one, and the map has the states of the node's workloads and disks. The target is healthy only if all
+// its workloads run, its disks are writable and its check passes. If only the check passes, the target is still
+// serving, as long as one of its workloads may have given the answer.
 func (t Target) Judge(checkResults Probe, states map[resource.Ref]RunState) Probe {
-	var stopped, unknown string // the first problem of each sort
+	var stopped, unknown, readOnly string // the first problem of each sort
 	var instances []string
 	hasProcess := false
 	for _, ref := range t.Running {
@@ -79,22 +91,33 @@ func (t Target) Judge(checkResults Probe, states map[resource.Ref]RunState) Prob
 		isRunning := s.Problem == "" && !s.Finished
 		hasProcess = hasProcess || isRunning || s.Unknown
 		instances = append(instances, s.Instance)
-		if !s.Unknown {
-			stopped = cmp.Or(stopped, s.Problem)
-		} else if t.Command == nil {
+		if s.Unknown {
 			unknown = cmp.Or(unknown, s.Problem)
+		} else {
+			stopped = cmp.Or(stopped, s.Problem)
 		}
 	}
-	problem := cmp.Or(stopped, unknown)
+	for _, ref := range t.Disks {
+		readOnly = cmp.Or(readOnly, states[ref].Problem)
+	}
+	fault := cmp.Or(stopped, readOnly)
+	problem := cmp.Or(fault, unknown)
+	mayAnswer := hasProcess || stopped == ""
+
 	p := checkResults
+	if t.Port == 0 {
+		p = Probe{Healthy: true, CaughtUp: true}
+	}
 	switch {
-	case t.Port == 0:
-		p = Probe{Healthy: problem == "", CaughtUp: problem == "", Reason: problem, NoAnswer: stopped == "" && unknown != ""}
-	case p.Healthy && stopped != "" && !hasProcess:
-		p = Probe{Reason: fmt.Sprintf("%s, and another process answers on port %d", stopped, t.Port)}
-	case !p.Healthy && problem != "":
+	case problem == "":
+	case !p.Healthy:
 		p.Reason += "; " + problem
-		p.NoAnswer = p.NoAnswer && stopped == ""
+		p.NoAnswer = p.NoAnswer && fault == ""
+	case t.Port != 0 && !mayAnswer:
+		p = Probe{Reason: fmt.Sprintf("%s, and another process answers on port %d", stopped, t.Port)}
+	default:
+		hasCheck := t.Port != 0 || t.Command != nil // JudgeCommand adds the command's result
+		p = Probe{Reason: problem, Serving: hasCheck && mayAnswer && p.CaughtUp, NoAnswer: fault == ""}
 	}
 	p.Reason = fmt.Sprintf("%.200s", p.Reason) // the control plane rejects long texts
 	if !slices.Contains(instances, "") {
@@ -106,7 +129,7 @@ func (t Target) Judge(checkResults Probe, states map[resource.Ref]RunState) Prob
 // JudgeClock returns the probe result p, or an unhealthy result if the target needs a synchronized
 // clock and the node's clock is not synchronized.
 func (t Target) JudgeClock(p Probe, synchronized bool) Probe {
-	if t.Clock && p.Healthy && !synchronized {
+	if t.Clock && p.Passes() && !synchronized {
 		return Probe{Reason: "the clock is not synchronized; check that the node can reach its time servers", Instance: p.Instance}
 	}
 	return p
@@ -146,7 +169,34 @@ func probeTargets(d *resource.Declaration) (all []Target) {
 		t := findOrAdd(c.ID)
 		t.Command, t.Environment = c.Health, c.Env()
 	}
+	parts := d.Split()
+	for i := range d.Resources {
+		disk := &d.Resources[i]
+		if disk.Disk == nil || disk.Absent {
+			continue
+		}
+		for k := range all {
+			if parts[all[k].ID].Has(func(r *resource.Resource) bool { return usesDisk(r, disk) }) {
+				all[k].Disks = append(all[k].Disks, disk.Ref())
+			}
+		}
+	}
 	return all
+}
+
+// usesDisk reports whether r is the given disk, is declared after it, or has or mounts a path on it.
+func usesDisk(r, disk *resource.Resource) bool {
+	paths := []string{r.Path()}
+	if r.VM != nil {
+		paths = append(paths, r.VM.Path())
+	}
+	if r.Container != nil {
+		for _, mount := range r.Container.Mounts {
+			paths = append(paths, mount.Source)
+		}
+	}
+	isOnDisk := func(path string) bool { return strings.HasPrefix(path+"/", disk.Path()+"/") }
+	return slices.ContainsFunc(paths, isOnDisk) || slices.Contains(r.After, disk.Ref())
 }
 
 // ownWorkloads returns the services and containers that must keep running and are declared directly on
@@ -319,7 +369,7 @@ func (v *verdict) countMiss(p Probe, now time.Time) {
 // chances to answer before it counts as unhealthy.
 func (v *verdict) awaitsAnswer(p Probe) bool {
 	hasChancesLeft := v.misses > 0 && v.misses < failureThreshold
-	wasHealthyBeforeApply := v.isStale() && v.Healthy
+	wasHealthyBeforeApply := v.isStale() && v.Passes()
 	return wasHealthyBeforeApply && p.NoAnswer && hasChancesLeft
 }
 
@@ -333,7 +383,8 @@ func (v *verdict) record(p Probe, now time.Time) (changed bool) {
 	wasStale, wasFailing := v.isStale(), v.failing
 
 	hasCaughtUp := p.CaughtUp && !v.CaughtUp
-	improved := p.Healthy && (!v.Healthy || hasCaughtUp)
+	servesAgain := p.Serving && !v.Passes()
+	improved := servesAgain || p.Healthy && (!v.Healthy || hasCaughtUp)
 	isConclusive := wasStale || improved || v.misses == failureThreshold
 	if v.misses > 0 && isConclusive {
 		v.Probe = p
@@ -344,7 +395,11 @@ func (v *verdict) record(p Probe, now time.Time) (changed bool) {
 
 	losesHealth := v.Healthy && !p.Healthy
 	fallsBehind := v.CaughtUp && !p.CaughtUp
-	v.failing = losesHealth || fallsBehind
+	stopsServing := v.Serving && !p.Passes()
+	// On a busy node, systemd may not answer in time. That is no interruption while the checks pass.
+	lacksOnlyState := p.Serving && p.NoAnswer
+	isWorse := losesHealth || fallsBehind || stopsServing
+	v.failing = isWorse && !lacksOnlyState
 	recovered := wasFailing && !v.failing
 	if v.Healthy && (restarted || recovered) {
 		v.since = now
@@ -367,6 +422,7 @@ func (t *HealthTracker) Health() (all []api.PlacementHealth, complete bool) {
 			Reason:     v.Reason,
 			Since:      v.since.UTC(),
 			Failing:    v.failing,
+			Serving:    v.Serving,
 			RanCommand: v.ranCommand,
 		})
 	}

@@ -70,11 +70,11 @@ func TestHealthAcrossDeclarations(t *testing.T) {
 	up := Probe{Healthy: true, CaughtUp: true}
 	w.Applied(withChecks(1, "b", "a"), resource.Report{}, Moment{})
 	w.Record([]Probe{up, {Reason: "x"}}, time.Unix(1, 0))
-	if got := fmt.Sprint(w.Health()); got != "[{a false false x 1970-01-01 00:00:01 +0000 UTC 1 false  <nil> false [] [] false []} {b true true  1970-01-01 00:00:01 +0000 UTC 1 false  <nil> false [] [] false []}] true" {
+	if got := fmt.Sprint(w.Health()); got != "[{a false false x 1970-01-01 00:00:01 +0000 UTC 1 false false  <nil> false [] [] false []} {b true true  1970-01-01 00:00:01 +0000 UTC 1 false false  <nil> false [] [] false []}] true" {
 		t.Error(got)
 	}
 	w.Applied(withChecks(1, "c", "b"), resource.Report{}, Moment{})
-	if got := fmt.Sprint(w.Health()); got != "[{b true true  1970-01-01 00:00:01 +0000 UTC 1 false  <nil> false [] [] false []}] false" {
+	if got := fmt.Sprint(w.Health()); got != "[{b true true  1970-01-01 00:00:01 +0000 UTC 1 false false  <nil> false [] [] false []}] false" {
 		t.Error(got)
 	}
 	if !w.Record([]Probe{up}, time.Unix(2, 0)) {
@@ -244,7 +244,7 @@ func TestWorkloadHealth(t *testing.T) {
 		{1, Probe{}, up, Probe{Healthy: true, CaughtUp: true, Instance: "1"}},
 		{1, Probe{}, down, Probe{Reason: down.Problem, Instance: "1"}},
 		{0, passed, down, Probe{Reason: down.Problem + ", and another process answers on port 80", Instance: "1"}},
-		{0, passed, RunState{Problem: "unreadable", Unknown: true}, passed},
+		{0, passed, RunState{Problem: "unreadable", Unknown: true}, Probe{Reason: "unreadable", Serving: true, NoAnswer: true}},
 		{0, Probe{Reason: "refused"}, down, Probe{Reason: "refused; " + down.Problem, Instance: "1"}},
 	} {
 		if got := targets[c.target].Judge(c.checked, map[resource.Ref]RunState{app: c.app, job: {Problem: "stopped"}}); got != c.want {
@@ -333,17 +333,17 @@ func TestStaleVerdictAwaitsAnAnswer(t *testing.T) {
 	}
 }
 
-func TestCommandDecidesIfTheStateIsUnknown(t *testing.T) {
+func TestCommandIsAskedIfTheStateIsUnknown(t *testing.T) {
 	states := map[resource.Ref]RunState{"service:a": {Problem: "no answer", Unknown: true}, "service:b": {Problem: "stopped"}}
 	target := Target{Running: []resource.Ref{"service:a"}}
 	if p := target.Judge(Probe{}, states); p.Healthy || !p.NoAnswer {
 		t.Errorf("without a command: %+v", p)
 	}
-	if target.Command = []string{"check"}; !target.Judge(Probe{}, states).Healthy {
+	if target.Command = []string{"check"}; !target.Judge(Probe{}, states).Serving {
 		t.Error("the command would not be asked")
 	}
 	target.Running = append(target.Running, "service:b")
-	if p := target.Judge(Probe{}, states); p != (Probe{Reason: "stopped"}) {
+	if p := target.Judge(Probe{}, states); p != (Probe{Reason: "stopped", Serving: true}) {
 		t.Errorf("with a stopped service: %+v", p)
 	}
 	if target.Port = 80; target.Judge(Probe{Reason: "timed out", NoAnswer: true}, states).NoAnswer {
@@ -383,18 +383,43 @@ func TestPassedCheckNeedsAProcessOfThePlacement(t *testing.T) {
 	target := Target{Check: resource.Check{Port: 80}, Running: []resource.Ref{"service:a", "service:b"}}
 	failed, finished := RunState{Problem: "it failed"}, RunState{Finished: true}
 	for name, c := range map[string]struct {
-		a, b    RunState
+		a, b             RunState
+		healthy, serving bool
+	}{
+		"both have failed":           {failed, failed, false, false},
+		"only the setup has run":     {finished, failed, false, false},
+		"one still runs":             {RunState{}, failed, false, true},
+		"one may still run":          {RunState{Problem: "unreadable", Unknown: true}, failed, false, true},
+		"one runs after the setup":   {finished, RunState{}, true, false},
+		"it checks another's server": {finished, finished, true, false},
+	} {
+		got := target.Judge(Probe{Healthy: true, CaughtUp: true}, map[resource.Ref]RunState{"service:a": c.a, "service:b": c.b})
+		if got.Healthy != c.healthy || got.Serving != c.serving {
+			t.Errorf("%s: got %+v, want healthy: %v, serving: %v", name, got, c.healthy, c.serving)
+		}
+	}
+}
+
+func TestReadOnlyDiskMakesItsPlacementsUnhealthy(t *testing.T) {
+	disk := resource.Resource{Disk: &resource.DataDisk{Path: "/srv/d"}}
+	for name, c := range map[string]struct {
+		uses    resource.Resource
 		healthy bool
 	}{
-		"both have failed":           {failed, failed, false},
-		"only the setup has run":     {finished, failed, false},
-		"one still runs":             {RunState{}, failed, true},
-		"one may still run":          {RunState{Problem: "unreadable", Unknown: true}, failed, true},
-		"it checks another's server": {finished, finished, true},
+		"it declares the disk": {disk, false},
+		"it has a file on it":  {resource.Resource{File: &resource.File{Path: "/srv/d/f"}}, false},
+		"it comes after it":    {resource.Resource{Service: &resource.Service{Name: "a"}, After: []resource.Ref{disk.Ref()}}, false},
+		"it mounts it":         {resource.Resource{Container: &resource.Container{Name: "a", Mounts: []resource.Mount{{Source: "/srv/d"}}}}, false},
+		"it does not use it":   {resource.Resource{File: &resource.File{Path: "/srv/data"}}, true},
 	} {
-		got := target.Judge(Probe{Healthy: true}, map[resource.Ref]RunState{"service:a": c.a, "service:b": c.b})
-		if got.Healthy != c.healthy {
-			t.Errorf("%s: got %+v, want healthy: %v", name, got, c.healthy)
+		d := &resource.Declaration{
+			Resources: []resource.Resource{disk, c.uses},
+			Parts:     []resource.Part{{ID: "p", Resources: []resource.Ref{c.uses.Ref()}}},
+			Checks:    []resource.Check{{ID: "p", Port: 80}},
+		}
+		got := probeTargets(d)[0].Judge(Probe{Healthy: true, CaughtUp: true}, map[resource.Ref]RunState{disk.Ref(): {Problem: "read-only"}})
+		if got.Healthy != c.healthy || !got.Passes() {
+			t.Errorf("%s: got %+v, want a passed check and healthy: %v", name, got, c.healthy)
 		}
 	}
 }

@@ -18,13 +18,9 @@ const (
 	triggerTimer       = "timer"
 	triggerReconnect   = "reconnect"
 	triggerGiveUp      = "give_up"
-	// TriggerDisk means that a declared disk has disappeared or returned.
-	TriggerDisk = "disk"
-	// TriggerGuest means that a virtual machine has stopped by itself.
-	TriggerGuest = "guest"
-	// TriggerContainer means that a placement has become unhealthy, and has a container that the container
-	// runtime does not restart, so that the agent must. See Supervised.
-	TriggerContainer = "container"
+	// TriggerMonitor means that a workload, a disk or a fact of the machine differs from what the last apply
+	// left behind. See Watcher.
+	TriggerMonitor = "monitor"
 )
 
 const (
@@ -265,6 +261,7 @@ func (n *node) reconcile() {
 		return
 	}
 	n.apply(trigger)
+	n.revertDead()
 }
 
 // scheduleReconcile clears the pending trigger and schedules the next periodic reconcile.
@@ -325,7 +322,7 @@ func (n *node) apply(trigger string) {
 		n.report.Outcome = resource.OutcomeFailed
 		return
 	}
-	next := n.state
+	next := n.state.withTrials(r, n.Clock.Moment())
 	next.PendingConfirm = new(*pending)
 	next.PendingConfirm.Since = n.Clock.Moment()
 	next.PendingConfirm.Applied = true

@@ -175,9 +175,10 @@ func (l *fakeLink) Recover() ([]resource.Line, error) {
 	}
 	return l.unrecovered, err
 }
-func (l *fakeLink) Describe() error { return l.call("describe") }
-func (l *fakeLink) Mirror() error   { return l.call("mirror") }
-func (l *fakeLink) Health() error   { return l.call("health") }
+func (l *fakeLink) Describe() error                { return l.call("describe") }
+func (l *fakeLink) Mirror() error                  { return l.call("mirror") }
+func (l *fakeLink) Health() error                  { return l.call("health") }
+func (l *fakeLink) Deaths() map[resource.Ref]Death { return nil }
 func (l *fakeLink) TakeTrigger() string {
 	defer func() { l.trigger = "" }()
 	return l.trigger

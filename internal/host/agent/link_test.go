@@ -102,7 +102,7 @@ func TestRun(t *testing.T) {
 		{name: "a disk disappeared", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) },
 			plane: func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
 				if call == "next" && l.now.Up == time.Hour {
-					l.trigger = TriggerDisk
+					l.trigger = TriggerMonitor
 				}
 				return serving(newDeclaration(1, ""))(l, call, generation)
 			}, ends: 5 * time.Minute,

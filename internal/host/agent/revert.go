@@ -195,7 +195,12 @@ func revertibleChanges(before, d *resource.Declaration) (all []change) {
 // reverting returns h with the given parts put back as they were before the unconfirmed declaration.
 // Any other changes of that declaration still await confirmation.
 func (h PersistedState) reverting(reverts []resource.Revert) PersistedState {
-	sent, before := h.Sent(), h.PendingConfirm.Before
+	return h.revertingTo(h.PendingConfirm.Before, reverts)
+}
+
+// revertingTo returns h with the given parts put back as they are in the declaration before.
+func (h PersistedState) revertingTo(before *resource.Declaration, reverts []resource.Revert) PersistedState {
+	sent := h.Sent()
 	h.Reverts = slices.Clone(h.Reverts)
 	for _, r := range reverts {
 		r.Generation = h.Newest
@@ -203,7 +208,7 @@ func (h PersistedState) reverting(reverts []resource.Revert) PersistedState {
 		h.Reverts = append(h.Reverts, RevertedPart{Revert: r, Change: changeDigest(sent, before, r.Part), Since: startOf(sent, r.Part)})
 	}
 	h = h.withDeclaration(sent, before)
-	if len(h.unconfirmed()) == 0 {
+	if h.PendingConfirm != nil && len(h.unconfirmed()) == 0 {
 		h.PendingConfirm = nil
 	}
 	return h
@@ -292,8 +297,11 @@ func (h PersistedState) nextRetry() int {
 }
 
 // revert puts the given parts back as they were before the unconfirmed declaration, and applies the result.
-func (n *node) revert(reverts []resource.Revert) {
-	n.saveBestEffort(n.state.reverting(reverts)) // the machine must reconnect even if the save fails
+func (n *node) revert(reverts []resource.Revert) { n.applyRevert(n.state.reverting(reverts), reverts) }
+
+// applyRevert saves the state h, in which the given reverts have taken effect, and applies its declaration.
+func (n *node) applyRevert(h PersistedState, reverts []resource.Revert) {
+	n.saveBestEffort(h) // the machine must reconnect even if the save fails
 	for _, r := range reverts {
 		n.Log(fmt.Sprintf("declaration %d: %s", n.state.Newest, r))
 	}

@@ -37,6 +37,8 @@ type PersistedState struct {
 	// PendingConfirm is set if the newest declaration requires confirmation. It is
 	// cleared when the agent reaches the control plane after applying it.
 	PendingConfirm *PendingConfirm `json:"trial,omitempty"`
+	// Trials holds the changed parts that are still reverted if one of their workloads dies.
+	Trials []Trial `json:"part_trials,omitempty"`
 	// Retiring means that the agent must release all its resources and then delete its
 	// identity.
 	Retiring bool `json:"retiring,omitempty"`
@@ -142,6 +144,7 @@ func (h PersistedState) Accept(d resource.Declaration, now Moment) (PersistedSta
 		Capability:  api.Capability,
 		Declaration: &d,
 		MemberBoot:  h.MemberBoot,
+		Trials:      h.Trials,
 	}
 	if h.Retiring {
 		// Rotating a secret creates a new generation, which must not bring back a retiring node's resources.
@@ -181,6 +184,7 @@ func (h PersistedState) Confirmed() PersistedState {
 func (h PersistedState) Retired() PersistedState {
 	h.Declaration = &resource.Declaration{Generation: h.Newest, Resources: []resource.Resource{}}
 	h.PendingConfirm, h.Delivered, h.Reverts, h.Withheld = nil, nil, nil, nil
+	h.Trials = nil
 	h.Retiring = true
 	return h
 }

@@ -200,10 +200,13 @@ func (t *Task) currentResult(now time.Duration) api.TaskResult {
 }
 
 // JudgeCommand combines p, the result of a placement's health probe, with o, the outcome of its health
-// command. It returns p, unless p is healthy and the target has a health command that has failed.
+// command. It returns p, unless p has passed so far and the target has a health command that has failed.
 func (t Target) JudgeCommand(p Probe, o TaskOutcome) Probe {
-	if t.Command != nil && p.Healthy && !o.OK {
-		return Probe{Reason: "health command: " + o.Output, Instance: p.Instance, NoAnswer: o.Broken}
+	if t.Command == nil || !p.Passes() || o.OK {
+		return p
 	}
-	return p
+	if p.Serving && !p.NoAnswer { // a workload or a disk has failed, which probably explains the command's failure
+		return Probe{Reason: p.Reason, Instance: p.Instance}
+	}
+	return Probe{Reason: "health command: " + o.Output, Instance: p.Instance, NoAnswer: o.Broken}
 }

@@ -1,6 +1,8 @@
 package driver
 
 import (
+	"context"
+
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/driver/container"
 	"muster.internal/internal/host/driver/systemd"
@@ -24,6 +26,17 @@ func LogSources(refs []resource.Ref) (all []logstream.Source) {
 	}
 	if len(units) > 0 || len(refs) == 0 {
 		all = append(all, systemd.Journal(units))
+	}
+	return all
+}
+
+// FailedRequirements returns the units that keep the workload ref from running, if it is a service.
+func FailedRequirements(ctx context.Context, ref resource.Ref) (all []resource.Ref) {
+	if ref.Kind() != resource.KindService {
+		return nil
+	}
+	for _, name := range systemd.FailedRequirements(ctx, ref.Key()) {
+		all = append(all, resource.NewRef(resource.KindService, name))
 	}
 	return all
 }

@@ -12,15 +12,16 @@ import (
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/driver/container"
 	"muster.internal/internal/host/driver/systemd"
+	"muster.internal/internal/host/storage"
 	"muster.internal/internal/host/vm"
 )
 
 // runStateTimeout limits how long systemd and the container runtime each have to answer.
 const runStateTimeout = 5 * time.Second
 
-// RunStates returns the state of the given services, containers and virtual machines. A workload whose
+// RunStates returns the state of the given services, containers, virtual machines and disks. A workload whose
 // state cannot be read is marked Unknown, and does not count as running.
-func RunStates(ctx context.Context, refs []resource.Ref, guests *vm.Host) map[resource.Ref]agent.RunState {
+func RunStates(ctx context.Context, refs []resource.Ref, guests *vm.Host, disks *storage.DataDisks) map[resource.Ref]agent.RunState {
 	names := map[resource.Kind][]string{}
 	for _, ref := range slices.Compact(slices.Sorted(slices.Values(refs))) {
 		names[ref.Kind()] = append(names[ref.Kind()], ref.Key())
@@ -48,6 +49,11 @@ func RunStates(ctx context.Context, refs []resource.Ref, guests *vm.Host) map[re
 		return container.RunStates(ctx, names, runStateTimeout)
 	})
 	add(resource.KindVM, func(names []string) ([]agent.RunState, error) { return guestStates(guests, names), nil })
+	for _, path := range names[resource.KindDisk] {
+		if err := disks.CheckWritable(path); err != nil {
+			all[resource.NewRef(resource.KindDisk, path)] = agent.RunState{Problem: fmt.Sprintf("disk %s: %v", path, err)}
+		}
+	}
 	return all
 }
 

@@ -19,14 +19,17 @@ type excerptKey struct {
 	generation, since int64
 }
 
-// AnnotateReport returns r with the last log lines of its failed services and containers.
+// AnnotateReport returns r with the last log lines of its failed services and containers. The report of a
+// revert no longer has the failure that caused it, so there the workloads that the revert changed get their lines.
 func (s *Server) AnnotateReport(r resource.Report) resource.Report {
 	ctx, cancel := context.WithTimeout(s.ctx, excerptTimeout)
 	defer cancel()
 	r.Lines = slices.Clone(r.Lines)
 	count := 0
+	followsFailure := len(r.Reverts) > 0 && r.Outcome == resource.OutcomeFailed
 	for i, l := range r.Lines {
-		if l.Outcome == resource.OutcomeFailed && l.Ref.HasLog() && count < api.MaxLogExcerpts {
+		needsLog := l.Outcome == resource.OutcomeFailed || followsFailure && l.Outcome == resource.OutcomeChanged
+		if needsLog && l.Ref.HasLog() && count < api.MaxLogExcerpts {
 			r.Lines[i].Log = s.readExcerpt(ctx, []resource.Ref{l.Ref})
 			count++
 		}
@@ -81,9 +84,26 @@ func (s *Server) SanitizeOutput(line string) string {
 	return line
 }
 
-// readExcerpt returns the last lines of the logs of refs, or nil if they cannot be read.
+// withCauses returns refs together with the units that keep those workloads from running.
+func (s *Server) withCauses(ctx context.Context, refs []resource.Ref) []resource.Ref {
+	if s.Causes == nil {
+		return refs
+	}
+	all := slices.Clone(refs)
+	for _, ref := range refs {
+		for _, cause := range s.Causes(ctx, ref) {
+			if cause.HasLog() && !slices.Contains(all, cause) && len(all) < api.MaxLogSources {
+				all = append(all, cause)
+			}
+		}
+	}
+	return all
+}
+
+// readExcerpt returns the last lines of the logs of refs and of the units that keep them from running, or nil
+// if the logs cannot be read.
 func (s *Server) readExcerpt(ctx context.Context, refs []resource.Ref) (lines []string) {
-	sources, err := s.openSources(refs)
+	sources, err := s.openSources(s.withCauses(ctx, refs))
 	if err != nil {
 		return nil
 	}

@@ -54,6 +54,8 @@ const (
 type Server struct {
 	// Console connects to guests. Set it before the first call of Start, unless the node runs no guests.
 	Console ConsoleFunc
+	// Causes, if set, returns the units that keep a workload from running. The workload's excerpt includes their logs.
+	Causes func(ctx context.Context, workload resource.Ref) []resource.Ref
 
 	open   func(refs []resource.Ref) []Source
 	ctx    context.Context

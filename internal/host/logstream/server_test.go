@@ -292,6 +292,20 @@ func TestExcerpts(t *testing.T) {
 	})
 }
 
+func TestExcerptIncludesTheFailedRequirement(t *testing.T) {
+	var got []resource.Ref
+	s := NewServer(t.Context(), func(refs []resource.Ref) []Source {
+		got = refs
+		return []Source{&fakeSource{past: linesAt(1)}}
+	})
+	defer s.Close()
+	s.Causes = func(context.Context, resource.Ref) []resource.Ref { return []resource.Ref{"service:license.service"} }
+	s.AnnotateReport(resource.Report{Lines: []resource.Line{{Ref: "service:a.service", Outcome: resource.OutcomeFailed}}})
+	if want := []resource.Ref{"service:a.service", "service:license.service"}; !slices.Equal(got, want) {
+		t.Errorf("the excerpt is from the logs of %v, want %v", got, want)
+	}
+}
+
 func TestConsoleNeedsItsOwnTicket(t *testing.T) {
 	runFixture(t, nil, func(f *fixture) {
 		f.server.Console = func(context.Context, string, io.Reader, io.Writer) error { return errors.New("opened") }

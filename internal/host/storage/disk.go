@@ -125,8 +125,11 @@ func (k *DiskDriver) Read(at string) (resource.State, error) {
 
 // CheckWritable returns an error if the file system at a path has become read-only. The agent does not
 // remount it, because writing to a damaged file system can destroy more of it.
-func (k *DiskDriver) CheckWritable(at string) error {
-	all, err := k.m.mountsAt(at)
+func (k *DiskDriver) CheckWritable(at string) error { return k.m.CheckWritable(at) }
+
+// CheckWritable is DiskDriver.CheckWritable for the monitor, which reads the disks between applies.
+func (m *DataDisks) CheckWritable(at string) error {
+	all, err := m.mountsAt(at)
 	if err != nil {
 		return err
 	}

@@ -437,17 +437,14 @@ func (h *Host) Probe(name string) agent.RunState {
 	d, err := h.inspect(name, &r, probeTimeout)
 	switch {
 	case r.HasGivenUp() && !r.Holds && r.Placement == r.DeclaredFor:
-		return agent.RunState{Problem: "the guest has migrated to node " + r.Migration.Peer}
+		return agent.RunState{Problem: "the guest has migrated to node " + r.Migration.Peer, Migrating: true}
 	case r.IsActive() && !r.Holds:
-		return agent.RunState{Problem: "waiting for the guest to arrive"}
+		return agent.RunState{Problem: "waiting for the guest to arrive", Migrating: true}
 	case err != nil:
 		return agent.RunState{Unknown: true, Problem: "cannot get the state of the guest: " + cleanText(err.Error())}
 	case d.foreign:
 		return agent.RunState{Problem: errForeign.Error()}
 	case !d.exists():
-		if h.server != nil && r.hasCrashed() {
-			h.server.reportCrash(h.guest(name))
-		}
 		return agent.RunState{Problem: "the guest is not running"}
 	case d.state == resource.GuestPaused && !r.MustResume:
 		return agent.RunState{Problem: describePause(name, d), Instance: r.Instance}

@@ -15,11 +15,7 @@ import (
 	"muster.internal/api/resource"
 )
 
-const (
-	retryInterval = time.Second
-	// crashInterval is the least time between two restarts of a guest that keeps stopping.
-	crashInterval = 30 * time.Second
-)
+const retryInterval = time.Second
 
 // An Agent is what migrations need from the rest of the agent. Its functions must not block.
 type Agent struct {
@@ -27,9 +23,7 @@ type Agent struct {
 	Identity func() (*tls.Certificate, *x509.CertPool, error)
 	// Changed is called when a guest's Status has changed.
 	Changed func()
-	// Apply asks for the declaration to be applied, because a guest must be booted.
-	Apply func()
-	Log   func(text string)
+	Log     func(text string)
 }
 
 // A server carries out migrations in the background.
@@ -181,27 +175,13 @@ func (s *server) settleAndReport(g *guest) (record, error) {
 	if err != nil {
 		return r, err
 	}
-	r, d, err := s.settle(g.name)
+	r, _, err = s.settle(g.name)
 	if err != nil && r.Step == resource.MigrationCopying {
 		// Fail the attempt, so that the control plane does not keep waiting for a hung libvirtd.
 		_, _ = s.update(g.name, func(r *record) { r.Fail(err.Error()) })
 	}
-	if err == nil && !d.exists() && r.hasCrashed() {
-		s.reportCrash(g)
-	}
 	s.Changed()
 	return r, err
-}
-
-// reportCrash asks the agent to apply the declaration, which boots the guest again. It asks at most once
-// per crashInterval.
-func (s *server) reportCrash(g *guest) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if time.Since(g.crashReported) >= crashInterval {
-		g.crashReported = time.Now()
-		s.Apply()
-	}
 }
 
 // beginTransfer returns the context for copying the guest in the migration attempt that r describes. The

@@ -87,7 +87,6 @@ type guest struct {
 	transfer      string          // the ID of the migration attempt that has locked the mutex changing
 	streams       context.Context // is canceled when that attempt's transfer ends
 	endTransfer   context.CancelCauseFunc
-	crashReported time.Time
 	mac           net.HardwareAddr
 	addresses     []string  // IP addresses of the current run, oldest first; the slice is replaced, never modified
 	addressAt     time.Time // when the newest address was added

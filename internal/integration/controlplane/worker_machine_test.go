@@ -21,6 +21,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/client"
 	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/nodeclient"
 )
 
@@ -85,6 +86,7 @@ func (c updateCounter) AfterPoll(_ context.Context, p *nodeclient.Poll) {
 func (w *worker) Reboot() error   { return errors.New("test workers cannot reboot") }
 func (w *worker) PowerOff() error { return errors.New("test workers cannot power off") }
 
+func (w *worker) Deaths() map[resource.Ref]agent.Death            { return nil }
 func (w *worker) TakeTrigger() string                             { return "" }
 func (w *worker) WouldChange(*resource.Declaration) bool          { return true }
 func (w *worker) ApplyShared(*resource.Declaration, string) error { return nil }

@@ -197,9 +197,9 @@ func (l *linkedNode) TakeTrigger() string {
 		return agent.TriggerPatch
 	}
 	if l.quorum.takeNewKeys() {
-		return agent.TriggerDisk
+		return agent.TriggerMonitor
 	}
-	return ""
+	return l.Session.TakeTrigger()
 }
 
 // Health implements nodeclient.HealthSource. It probes first, because nothing probes in the background.

@@ -85,8 +85,9 @@ func (m *machine) startProbing() {
 // rounds end when m.probesLeft reaches zero, or when m.probeLoop no longer equals the argument, which
 // means that startProbing has begun a new series of rounds.
 func (m *machine) scheduleProbe(loop int) {
-	after, hasChecks := m.session.Tracker.NextProbe(m.session.Moment(), m.w.rng.Float64())
-	m.probing = hasChecks && m.probesLeft > 0
+	watcher := &m.session.Watcher
+	after, hasChecks := watcher.NextReading(&m.session.Tracker, m.session.Moment(), m.w.rng.Float64())
+	m.probing = hasChecks && (m.probesLeft > 0 || watcher.IsWaiting())
 	if !m.probing {
 		return
 	}
@@ -98,8 +99,13 @@ func (m *machine) scheduleProbe(loop int) {
 		for _, t := range m.session.Tracker.Checks() {
 			found = append(found, m.probeHealth(t))
 		}
-		if m.session.Tracker.Record(found, m.session.Moment().Wall) {
+		hasChanged := m.session.Tracker.Record(found, m.session.Moment().Wall)
+		needsApply := m.session.Watch()
+		if hasChanged || needsApply {
 			m.wake()
+		}
+		if loop != m.probeLoop {
+			return // an apply has begun another series
 		}
 		m.probesLeft--
 		isStarting := func(p *process) bool { return m.w.now.Before(p.caughtUpAt) }

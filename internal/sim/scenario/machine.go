@@ -126,6 +126,7 @@ func (m *machine) wipe() {
 		}
 	}
 	m.node.Resources.Mount, m.node.Resources.Pull = m.mountDisk, pullImage
+	m.node.Resources.HasCrashed = m.hasCrashed
 	m.node.Resources.Changed = func(ref resource.Ref, was, is sim.Entry) {
 		m.w.invariants.onChange(m, was, is)
 		m.checkChange(was, is)

@@ -77,7 +77,7 @@ func (s monitoredSession) RebootObstacle() string {
 
 func (s monitoredSession) TakeTrigger() (trigger string) {
 	trigger, s.m.trigger = s.m.trigger, ""
-	return trigger
+	return cmp.Or(trigger, s.Session.TakeTrigger())
 }
 
 // checkDrained fails if the machine runs a module that a drain must stop. The given text describes what is

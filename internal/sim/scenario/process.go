@@ -26,6 +26,7 @@ type process struct {
 
 	listensAt, caughtUpAt time.Time
 	crashed               bool
+	hasExited             bool // it crashed after it had run for a while, which an apply notices too
 	restarted             bool // this process replaces a serving process that muster stopped
 	onFailingNode         bool // when this process started, a placement of another module had failed on the machine
 
@@ -69,8 +70,18 @@ func (m *machine) startProcess(c *resource.Container) *process {
 func (p *process) crash() {
 	if m := p.m; m.processes[p.placement] == p {
 		m.w.logf("%s crashes on %s", p.name, m.name)
-		m.injectFault(func() { p.crashed = true })
+		m.injectFault(func() { p.crashed, p.hasExited = true, true })
 	}
+}
+
+// hasCrashed reports whether the process of the container ref has crashed since its start.
+func (m *machine) hasCrashed(ref resource.Ref) bool {
+	c := runningContainer(m.node.Resources.Entries[ref])
+	if c == nil {
+		return false
+	}
+	p := m.processes[c.Environment["PLACEMENT"]]
+	return p != nil && p.name == c.Name && p.hasExited
 }
 
 // problem returns why the process does not respond, or "".

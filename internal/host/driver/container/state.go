@@ -33,7 +33,7 @@ func containerState(name string, i *containerInfo) agent.RunState {
 	if i == nil {
 		return agent.RunState{Problem: "container " + name + " does not exist"}
 	}
-	s := agent.RunState{Instance: i.instance()}
+	s := agent.RunState{Instance: i.instance(), Restarts: i.RestartCount, Changing: i.State.Restarting, Exited: i.State.Restarting}
 	switch {
 	case i.State.Paused:
 		s.Problem = "container " + name + " is paused"

@@ -47,6 +47,9 @@ func (s *Driver) runJob(name, verb string, busMethod func(context.Context, strin
 		return fmt.Errorf("%s disappeared after its %s", name, verb)
 	case result == "done" && u.isRunning():
 		return nil
+	case result == "dependency":
+		cause := describeRequirements(findFailedRequirements(ctx, s.bus, name))
+		return fmt.Errorf("%s: the %s failed because %s; the unit is now %s (%s)", name, verb, cause, u.active, u.sub)
 	}
 	return u.jobError(name, verb, result)
 }
@@ -133,8 +136,6 @@ func (u *unit) jobError(name, verb, result string) error {
 	b := &strings.Builder{}
 	fmt.Fprintf(b, "%s: the %s", name, verb)
 	switch {
-	case result == "dependency":
-		b.WriteString(" failed because a unit that it needs did not start")
 	case result == "skipped":
 		b.WriteString(" was skipped: a condition in its unit file is not met")
 	case result == "done" && u.active == "inactive" && u.unmet != "":

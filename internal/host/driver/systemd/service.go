@@ -158,6 +158,22 @@ func (s *Driver) readUnit(name string) (*unit, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot get the state of %s from systemd: %w", name, err)
 	}
+	u := parseUnit(all)
+	if u.load == "not-found" && u.active == "inactive" {
+		// A unit whose file is gone still counts as existing while one of its processes survives.
+		pid, err := s.findSurvivor(u)
+		if err != nil {
+			return nil, err
+		}
+		if pid == "" {
+			return nil, nil
+		}
+	}
+	return u, nil
+}
+
+// parseUnit returns the unit with these D-Bus properties.
+func parseUnit(all map[string]any) *unit {
 	u := &unit{}
 	for key, to := range map[string]*string{
 		"Id": &u.id, "LoadState": &u.load, "ActiveState": &u.active, "SubState": &u.sub, "UnitFileState": &u.file,
@@ -189,17 +205,7 @@ func (s *Driver) readUnit(name string) (*unit, error) {
 	if cause, _ := all["LoadError"].([]any); len(cause) == 2 {
 		u.loadError, _ = cause[1].(string)
 	}
-	if u.load == "not-found" && u.active == "inactive" {
-		// A unit whose file is gone still counts as existing while one of its processes survives.
-		pid, err := s.findSurvivor(u)
-		if err != nil {
-			return nil, err
-		}
-		if pid == "" {
-			return nil, nil
-		}
-	}
-	return u, nil
+	return u
 }
 
 // dependents returns the units that pull in the unit with these D-Bus properties.

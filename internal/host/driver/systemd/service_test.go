@@ -177,6 +177,7 @@ func refusedUnits(t *testing.T, s *Driver) {
 		"absent.service": "[Service]\nExecStart=/no/such/program" + installSection, "once.service": "[Service]\nType=oneshot\nExecStart=/bin/true" + installSection,
 		"static.service": "[Service]\nExecStart=" + trap, "needs.service": "[Unit]\nRequires=exits-first.service\nAfter=exits-first.service\n[Service]\nExecStart=" + trap + installSection,
 		"exits-first.service": "[Service]\nType=oneshot\nExecStart=/bin/false", "bad.service": "[Service]\nType=nonsense" + installSection,
+		"deep.service":        "[Unit]\nBindsTo=needs.service\nAfter=needs.service\n[Service]\nExecStart=" + trap + installSection,
 		"killed.service":      "[Service]\nExecStart=/bin/sh -c 'kill -9 $$$$'" + installSection,
 		"passed-over.service": "[Unit]\nConditionPathExists=/\nConditionPathExists=!/etc\n[Service]\nExecStart=" + trap + installSection,
 	} {
@@ -184,7 +185,8 @@ func refusedUnits(t *testing.T, s *Driver) {
 	}
 	for name, words := range map[string]string{
 		"exits.service": "its program failed (exit status 3)", "notify.service": "it timed out", "absent.service": "exit status 203",
-		"once.service": "declare \"running\": false", "static.service": "has no [Install] section", "needs.service": "a unit that it needs did not start",
+		"once.service": "declare \"running\": false", "static.service": "has no [Install] section", "needs.service": "it needs exits-first.service, which has failed",
+		"deep.service":   "it needs exits-first.service, which has failed: its program failed (exit status 1)",
 		"masked.service": "systemctl unmask masked.service", "bad.service": "cannot use the unit file", "killed.service": "killed by a signal (signal 9, SIGKILL)",
 		"passed-over.service": "the start was skipped because ConditionPathExists=!/etc is not met", "nowhere.service": "this machine has no unit nowhere.service",
 	} {

@@ -3,6 +3,7 @@ package systemd
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -16,12 +17,19 @@ import (
 func RunStates(names []string, timeout time.Duration) ([]agent.RunState, error) {
 	out := &tool.Tail{Limit: 1024 * (len(names) + 1)}
 	const properties = "LoadState,ActiveState,SubState,Type,Result,ExecMainCode,ExecMainStatus,InvocationID,NRestarts," +
-		"SourcePath,StateChangeTimestampMonotonic,ActiveEnterTimestampMonotonic"
+		"RemainAfterExit,SourcePath,StateChangeTimestampMonotonic,ActiveEnterTimestampMonotonic"
 	command := []string{"systemctl", "show", "--property=" + properties, "--"}
 	if err := tool.RunTo(out, append(command, names...), timeout, nil); err != nil {
 		return nil, tool.WithOutput(err, out.String())
 	}
 	return parseUnitStates(names, out.String())
+}
+
+// IsShuttingDown reports whether systemd is stopping the machine.
+func IsShuttingDown() bool {
+	// The command fails in every state but "running", so only its output matters.
+	state, _ := tool.Run([]string{"systemctl", "is-system-running"}, callTimeout, nil)
+	return strings.TrimSpace(state) == "stopping"
 }
 
 // parseUnitStates parses the output of systemctl show, which has one paragraph per unit.
@@ -37,17 +45,28 @@ func parseUnitStates(names []string, output string) ([]agent.RunState, error) {
 			name, value, _ := strings.Cut(line, "=")
 			p[name] = value
 		}
+		restarts, _ := strconv.Atoi(p["NRestarts"]) // absent for units other than services
 		all[i] = agent.RunState{
 			Problem:  unitProblem(names[i], p),
 			Instance: p["InvocationID"] + "/" + p["NRestarts"],
-			Finished: p["Type"] == "oneshot" && p["ActiveState"] == "inactive",
+			Restarts: restarts,
+			Finished: hasFinished(p),
+			Changing: slices.Contains([]string{"activating", "deactivating"}, p["ActiveState"]),
+			Exited:   strings.HasPrefix(p["SubState"], "auto-restart"),
 		}
 	}
 	return all, nil
 }
 
+// hasFinished reports whether the unit with the properties p is a oneshot service that has done its work. One
+// with RemainAfterExit=yes stays active then, so it is inactive only if it was stopped, like a firewall.
+func hasFinished(p map[string]string) bool {
+	isJob := p["Type"] == "oneshot" && p["RemainAfterExit"] != "yes"
+	return isJob && p["ActiveState"] == "inactive" && cmp.Or(p["Result"], "success") == "success"
+}
+
 // unitProblem returns why a unit with the properties p is not running. It returns "" if the unit is
-// running, or is a oneshot service that has not failed.
+// running, or is a oneshot service that has finished.
 func unitProblem(name string, p map[string]string) string {
 	u := unit{active: p["ActiveState"]}
 	failed := cmp.Or(p["Result"], "success") != "success"
@@ -55,7 +74,7 @@ func unitProblem(name string, p map[string]string) string {
 	switch {
 	case hasLostDaemon(func(name string) string { return p[name] }):
 		return name + " failed: " + lostDaemonReason
-	case u.isRunning(), p["Type"] == "oneshot" && u.active == "inactive" && !failed:
+	case u.isRunning(), hasFinished(p):
 		return ""
 	case p["LoadState"] == "not-found":
 		return name + " does not exist"

@@ -17,6 +17,7 @@ func TestParseUnitStates(t *testing.T) {
 		{"ActiveState=activating SubState=auto-restart Result=signal ExecMainCode=2 ExecMainStatus=9", "app.service failed (signal 9)"},
 		{"ActiveState=failed Result=start-limit-hit", "app.service failed (start-limit-hit)"},
 		{"ActiveState=inactive LoadState=not-found", "app.service does not exist"},
+		{"ActiveState=inactive SubState=dead Type=oneshot RemainAfterExit=yes Result=success", "app.service is inactive (dead)"},
 	}
 	var names, paragraphs []string
 	for _, c := range cases {

@@ -53,7 +53,33 @@ func Survey(ctx context.Context, declaredUnits map[string]bool) api.Services {
 		return api.Services{Unchecked: "cannot list its networks: " + err.Error()}
 	}
 	installed = append(installed, networkTemplate+".service") // a rollout misses only the instances of an installed template
-	return agent.DescribeServices(units, installed, declaredUnits)
+	services := agent.DescribeServices(units, installed, declaredUnits)
+	if services.Unchecked == "" {
+		services.Blocked = readBlockedUnits(ctx, units)
+	}
+	return services
+}
+
+// readBlockedUnits returns the value of api.Services.Blocked, or nil if it is empty or cannot be read.
+func readBlockedUnits(ctx context.Context, units map[string]agent.Unit) map[string]string {
+	var failed []string
+	for name, u := range units {
+		if u.State == agent.UnitFailed || u.State == agent.UnitRestarting {
+			failed = append(failed, name)
+		}
+	}
+	if len(failed) == 0 {
+		return nil
+	}
+	slices.Sort(failed)
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	defer cancel()
+	bus, err := dbus.NewSystemdConnectionContext(ctx)
+	if err != nil {
+		return nil
+	}
+	defer bus.Close()
+	return findBlockedUnits(ctx, bus, failed)
 }
 
 // listServiceFiles returns the names of the service and mount files in dirs, and the service for which each

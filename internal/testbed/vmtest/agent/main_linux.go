@@ -34,7 +34,6 @@ func main() {
 	stop := host.Serve(context.Background(), vm.Agent{
 		Identity: func() (*tls.Certificate, *x509.CertPool, error) { return &certificate, authorities, nil },
 		Changed:  func() {},
-		Apply:    func() {},
 		// The driver logs each step of a migration after saving it, and before the step has any effect.
 		// Blocking here therefore holds the migration at that step, until the breakpoint changes.
 		Log: func(text string) {

@@ -1,0 +1,63 @@
+package rolloutcmd
+
+import (
+	"context"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// maxNodesWithEvidence limits how many failed nodes have their logs shown.
+const maxNodesWithEvidence = 3
+
+// printEvidence prints the last log lines of the units that have halted a rollout. A rollout does not store
+// them, because not everybody who may see it may read logs. Whatever cannot be read is left out: the rollout's
+// own error matters more, and names the units.
+func printEvidence(ctx context.Context, a *cmdutil.App, f api.Fleet, d api.RolloutDetail) {
+	if d.State != api.RolloutHalted {
+		return
+	}
+	var failed []api.RolloutNode
+	for _, n := range d.Nodes {
+		if n.Step == api.RebootFailed {
+			failed = append(failed, n)
+		}
+	}
+	for _, p := range d.Placements {
+		isListed := slices.ContainsFunc(failed, func(n api.RolloutNode) bool { return n.ID == p.NodeID })
+		if p.Progress == api.ProgressUnhealthy && !isListed {
+			failed = append(failed, api.RolloutNode{ID: p.NodeID, Title: p.Node})
+		}
+	}
+	for _, n := range failed[:min(len(failed), maxNodesWithEvidence)] {
+		for _, unit := range n.FailedUnits {
+			cmdutil.PrintLogExcerpt(a.Stderr, unit+" on "+n.Title, readLastLines(ctx, f, n.ID, unit))
+		}
+		latest, err := f.NodeReport(ctx, n.ID)
+		if err != nil {
+			continue
+		}
+		for _, l := range latest.Report.Lines {
+			if !slices.Contains(n.FailedUnits, l.Ref.Key()) {
+				cmdutil.PrintLogExcerpt(a.Stderr, string(l.Ref)+" on "+n.Title, l.Log)
+			}
+		}
+	}
+}
+
+// readLastLines returns the last log lines of a unit on a node, or nil if they cannot be read.
+func readLastLines(ctx context.Context, f api.Fleet, nodeID, unit string) (lines []string) {
+	ctx, cancel := context.WithTimeout(ctx, api.LogSilence)
+	defer cancel()
+	err := f.NodeLogs(ctx, nodeID, api.LogQuery{Unit: unit, Tail: api.MaxLogExcerptLines}, func(b api.LogBatch) error {
+		for _, l := range b.Lines {
+			lines = append(lines, l.Source+": "+l.Message)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil
+	}
+	return api.SanitizeLogExcerpt(lines)
+}

@@ -1,0 +1,109 @@
+package agent
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"muster.internal/api/resource"
+)
+
+var (
+	stateRunning    = RunState{Instance: "1"}
+	stateDead       = RunState{Problem: "it failed"}
+	stateRestarting = RunState{Problem: "it failed", Changing: true, Exited: true}
+	stateUnreadable = RunState{Problem: "no answer", Unknown: true}
+	lineOK          = resource.Line{Outcome: resource.OutcomeOK}
+	lineRestarted   = resource.Line{Outcome: resource.OutcomeFailed, Crashed: true, Action: resource.LineStarted}
+)
+
+// A watchedNode runs a Watcher on one resource, in virtual time.
+type watchedNode struct {
+	Watcher
+	declared resource.Resource
+	now      Moment
+}
+
+func (n *watchedNode) apply(line resource.Line) {
+	line.Ref = n.declared.Ref()
+	d := &resource.Declaration{Generation: 1, Resources: []resource.Resource{n.declared}}
+	n.Applied(d, resource.Report{Lines: []resource.Line{line}}, Facts{}, n.now)
+}
+
+// read waits for the next round, in which the resource has the given state.
+func (n *watchedNode) read(state RunState) (needsApply bool) {
+	delay, _ := n.NextReading(&HealthTracker{}, n.now, 0.5)
+	n.now.Up += delay
+	return n.Record(map[resource.Ref]RunState{n.declared.Ref(): state}, n.now)
+}
+
+func TestDifferenceRequestsAnApply(t *testing.T) {
+	service := resource.Resource{Service: &resource.Service{Name: "a.service"}}
+	stopped := resource.Resource{Service: &resource.Service{Name: "a.service", Running: new(false)}}
+	container := resource.Resource{Container: &resource.Container{Name: "a"}}
+	guest := resource.Resource{VM: &resource.VM{Name: "a"}}
+	disk := resource.Resource{Disk: &resource.DataDisk{Path: "/srv/a"}}
+	failed, unknown := resource.Line{Outcome: resource.OutcomeFailed}, resource.Line{Outcome: resource.OutcomeUnknown}
+	const never = 0
+	for name, c := range map[string]struct {
+		declared resource.Resource
+		line     resource.Line
+		states   []RunState // the last one persists
+		want     time.Duration
+	}{
+		"a service runs":                   {service, lineOK, []RunState{stateRunning}, never},
+		"a service dies":                   {service, lineOK, []RunState{stateDead}, 10 * time.Second},
+		"a container dies":                 {container, lineOK, []RunState{stateDead}, 10 * time.Second},
+		"a guest dies":                     {guest, lineOK, []RunState{stateDead}, 10 * time.Second},
+		"a disk becomes read-only":         {disk, lineOK, []RunState{{Problem: "read-only"}}, 10 * time.Second},
+		"a guest migrates":                 {guest, lineOK, []RunState{{Problem: "it has left", Migrating: true}}, never},
+		"a oneshot has finished":           {service, lineOK, []RunState{{Finished: true}}, never},
+		"a stopped service stays stopped":  {stopped, lineOK, []RunState{stateDead}, never},
+		"a timer starts its job":           {stopped, lineOK, []RunState{{Problem: "activating", Changing: true}}, never},
+		"a stopped service is started":     {stopped, lineOK, []RunState{stateRunning}, 10 * time.Second},
+		"systemd restarts a service":       {service, lineOK, []RunState{stateRestarting, {Restarts: 1}}, never},
+		"systemd takes too long for that":  {service, lineOK, []RunState{stateRestarting}, 25 * time.Second},
+		"a service keeps restarting":       {service, lineOK, []RunState{{}, {Restarts: 2}, {Restarts: 4}}, 30 * time.Second},
+		"systemd is busy for a moment":     {service, lineOK, []RunState{stateUnreadable, stateRunning}, never},
+		"a service cannot start":           {service, failed, []RunState{stateDead}, never},
+		"somebody has repaired it":         {service, failed, []RunState{stateDead, stateRunning}, 20 * time.Second},
+		"the runtime stays down":           {container, unknown, []RunState{stateUnreadable}, never},
+		"the runtime returns":              {container, unknown, []RunState{stateDead}, 10 * time.Second},
+		"a crashed service keeps running":  {service, lineRestarted, []RunState{stateRunning}, 40 * time.Second},
+		"a crashed service dies once more": {service, lineRestarted, []RunState{stateDead}, 10 * time.Second},
+	} {
+		n := &watchedNode{declared: c.declared}
+		n.apply(c.line)
+		var got time.Duration
+		for i := 0; got == never && n.now.Up < time.Hour; i++ {
+			if n.read(c.states[min(i, len(c.states)-1)]) {
+				got = n.now.Up
+			}
+		}
+		if got != c.want {
+			t.Errorf("%s: an apply was requested after %v, want %v (0s is never)", name, got, c.want)
+		}
+	}
+}
+
+func TestRepairsBackOff(t *testing.T) {
+	n := &watchedNode{declared: resource.Resource{Service: &resource.Service{Name: "a.service"}}}
+	n.apply(lineOK)
+	var got []int
+	for last := n.now.Up; len(got) < 11; {
+		if n.read(stateDead) {
+			got = append(got, int((n.now.Up - last).Seconds()))
+			last = n.now.Up
+			n.apply(lineRestarted)
+		}
+	}
+	if want := []int{10, 10, 10, 10, 16, 32, 64, 128, 256, 512, 600}; !slices.Equal(got, want) {
+		t.Errorf("got applies at intervals of %v seconds, want %v", got, want)
+	}
+	for range 4 {
+		n.read(stateRunning)
+	}
+	if !n.read(stateDead) {
+		t.Error("the backoff did not start over after the service had run for 30 seconds")
+	}
+}
