@@ -198,7 +198,7 @@ func (p *plan) refreshRecord(placement placementRef) *record {
 	}
 	r.Since = pl.Since
 	// A placement is published for as long as it passes its checks, even if one of its workloads has died.
-	passesCheck := n.isDoubtful(placement.at) && n.seen().findPlacement(pl.ID, placement.at).Serves
+	mayServe := n.isDoubtful(placement.at)
 	switch {
 	case r.Port == 0:
 		r.condition, r.Restarting = conditionDown, false
@@ -210,11 +210,11 @@ func (p *plan) refreshRecord(placement placementRef) *record {
 		r.condition = conditionDisconnected
 	case n.input.Held:
 		r.condition = conditionUnchanged
-	case passesCheck && n.isDoubtfulButPassing(placement.at):
+	case mayServe && n.isDoubtfulButPassing(placement.at):
 		r.condition, r.Restarting = conditionHealthy, false
 	case r.Restarting && pl.Unverified != nil && !p.hasMissed(pl.Unverified.StartedAt, startupGrace):
 		r.condition = conditionRestarting
-	case (n.isServing(placement.at) || passesCheck) && !r.Restarting:
+	case (n.isServing(placement.at) || mayServe) && !r.Restarting:
 		r.condition = conditionUnchanged
 	default:
 		r.condition = conditionDown

@@ -419,3 +419,18 @@ func runRandomDNSHistory(rt *rapid.T) {
 	}
 	w.checkConverged()
 }
+
+func TestUnhealthyPlacementIsPublishedWhileItPassesItsCheck(t *testing.T) {
+	f := dnsFleet(t, 3, "a", threeReplicas+hasPort)
+	for _, step := range []struct{ problem, want string }{
+		{applyFailed, "n1 n2 n3"},
+		{applyFailedUnprobed, "n1 n2 n3"},
+		{"connection refused", "n2 n3"},
+		{applyFailed, "n1 n2 n3"},
+	} {
+		f.hosts["n1"].unhealthy = map[string]string{f.on("app", "n1").ID: step.problem}
+		f.now = f.now.Add(time.Hour)
+		f.convergeDNS()
+		f.expectPublished(step.want)
+	}
+}

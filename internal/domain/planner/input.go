@@ -201,8 +201,6 @@ type SeenPlacement struct {
 	// Doubtful means that the placement is not Healthy, but no probe has found it down. For example, a
 	// process usually keeps serving when one of its files cannot be changed, or a helper of it has died.
 	Doubtful bool
-	// Serves means that the placement is Doubtful, and that its agent's verdict is that it passes its checks.
-	Serves bool
 	// Answers means that the placement is Doubtful, and has passed its latest probe or has nothing to probe.
 	Answers bool
 	// Outdated means that Healthy and CaughtUp come from a probe made before the

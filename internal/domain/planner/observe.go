@@ -331,10 +331,8 @@ func (o *observer) applyDoubt(seen *SeenPlacement, r *blueprint.Renderer, p *api
 		isComplete := health.RanCommand || !r.HasHealthCommand(p)
 		passed = isComplete && !health.Failing && health.Generation >= p.Since
 	}
-	if health != nil {
-		seen.Serves = health.Serving || health.Healthy && health.CaughtUp
-	}
-	seen.Doubtful = health == nil || seen.Serves
+	passesChecks := health != nil && health.Healthy && health.CaughtUp
+	seen.Doubtful = health == nil || passesChecks || health.Serving
 	seen.Answers = seen.Doubtful && passed && !o.restarting
 }
 

@@ -186,6 +186,8 @@ func TestObserveHealth(t *testing.T) {
 		{"it is down", "ok", []api.PlacementHealth{{ID: "1", Generation: 1, CaughtUp: true, Reason: "refused"}}, planner.SeenPlacement{ID: "1", Reason: "refused"}},
 		{"it is not as declared", "failed", []api.PlacementHealth{{ID: "1", Generation: 1, Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web is failed", Failed: true, Doubtful: true, Answers: true}},
 		{"failed, and not probed since", "failed", []api.PlacementHealth{{ID: "1", Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web is failed", Failed: true, Doubtful: true}},
+		{"a helper has died", "ok", []api.PlacementHealth{{ID: "1", Generation: 1, Serving: true, Reason: "exit 1"}},
+			planner.SeenPlacement{ID: "1", Reason: "exit 1", Doubtful: true, Answers: true}},
 		{"failed and down", "failed", []api.PlacementHealth{{ID: "1", Generation: 1}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web is failed", Failed: true}},
 	} {
 		s := new(planner.ObserveCache).Observe(r, "n", planner.Observed{Report: parseReport(t, "1 timer: "+c.line+" file:/etc/web"), Health: c.health})

@@ -199,3 +199,18 @@ func TestTurnWithoutAReportOfServicesSaysSo(t *testing.T) {
 		t.Errorf("reason = %q", reason)
 	}
 }
+
+func TestHaltNamesTheFailedRequirement(t *testing.T) {
+	u := newReturnedCanary(t, func(s *api.Services) {
+		stopService(s, "app.service")
+		s.Blocked = map[string]string{"app.service": "license.service"}
+	})
+	u.expect(api.RolloutHalted, "failed pending")
+	r := u.rollout()
+	if want := "app.service is no longer running because license.service has failed"; !strings.Contains(r.Reason, want) {
+		t.Errorf("got the reason %q, want one with %q", r.Reason, want)
+	}
+	if got, want := r.Nodes[0].FailedUnits, []string{"license.service"}; !slices.Equal(got, want) {
+		t.Errorf("got the failed units %v, want %v", got, want)
+	}
+}

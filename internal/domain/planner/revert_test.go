@@ -278,3 +278,17 @@ func TestRemovalInUnknownStateNamesItsExit(t *testing.T) {
 	f.plan()
 	f.expectNeed(api.AttentionApplyFailed, "its state is unknown", "muster machine config resolve n1 container:app forget")
 }
+
+// An agent reverts a change if a workload dies within the confirm period, which can outlast the verification.
+func TestRevertOfVerifiedPlacementFailsItsRollout(t *testing.T) {
+	f := sshFleet(t)
+	f.want(`{"module":"ssh","version":2,"place":{"each_node":true},"confirm":"2m","resources":[{"service":{"name":"ssh"}}]}`)
+	f.plan()
+	f.deliver("n1")
+	f.on("ssh", "n1").Unverified = nil
+	f.revert("n1", "ssh", "service:ssh.service died")
+	f.plan()
+	if r := f.rolloutOf("ssh"); !strings.Contains(r.Reason, "service:ssh.service died") {
+		t.Errorf("the rollout is %s for the reason %q, want it to fail for the revert", r.State, r.Reason)
+	}
+}

@@ -106,7 +106,7 @@ func TestRun(t *testing.T) {
 				}
 				return serving(newDeclaration(1, ""))(l, call, generation)
 			}, ends: 5 * time.Minute,
-			want: "0s apply 1 start; 0s report 1 start changed; 20s apply 1 disk; 2m0s report 1 disk changed"},
+			want: "0s apply 1 start; 0s report 1 start changed; 20s apply 1 monitor; 2m0s report 1 monitor changed"},
 		{name: "updated, same declaration resent", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")); l.saved.Capability = 0 }, plane: serving(newDeclaration(1, "")), ends: 5 * time.Minute,
 			want: "0s apply 1 start; 0s report 1 start changed"},
 		{name: "updated, declaration has previously ignored fields", setUp: func(l *fakeLink) {

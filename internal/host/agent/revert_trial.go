@@ -17,8 +17,8 @@ import (
 // takes a reading at the end, which needs a moment.
 const trialGrace = 3 * time.Second
 
-// A Trial is the confirm period of one changed part.
-type Trial struct {
+// A PartTrial is the confirm period of one changed part.
+type PartTrial struct {
 	Part   string        `json:"part"`
 	Digest string        `json:"digest"` // of the part's changed content
 	Since  Moment        `json:"since"`
@@ -34,7 +34,7 @@ func confirmPeriod(p resource.Part) time.Duration {
 }
 
 // covers reports whether the given time since boot is within the trial.
-func (t Trial) covers(at time.Duration) bool {
+func (t PartTrial) covers(at time.Duration) bool {
 	return t.Since.Up < at && at <= t.Since.Up+t.Within+trialGrace
 }
 
@@ -47,7 +47,7 @@ func (h PersistedState) withTrials(r resource.Report, now Moment) PersistedState
 		if c.after == nil || part.Confirm == "" {
 			continue
 		}
-		trial := Trial{Part: part.ID, Digest: c.after.Digest(h.Declaration.Values), Since: now, Within: confirmPeriod(part)}
+		trial := PartTrial{Part: part.ID, Digest: c.after.Digest(h.Declaration.Values), Since: now, Within: confirmPeriod(part)}
 		for _, declared := range c.after.All {
 			if declared.KeepsRunning() && isAsDeclared(lines[declared.Ref()].Outcome) {
 				trial.Workloads = append(trial.Workloads, declared.Ref())
@@ -59,14 +59,14 @@ func (h PersistedState) withTrials(r resource.Report, now Moment) PersistedState
 		ids := []string{part.ID}
 		reverted := h.Declaration.Reverting(h.PendingConfirm.Before, ids)
 		trial.Before = new(resource.Declaration).Reverting(reverted, ids) // leaves out the other parts
-		h = h.withoutTrials(func(t Trial) bool { return t.Part == part.ID })
+		h = h.withoutTrials(func(t PartTrial) bool { return t.Part == part.ID })
 		h.Trials = append(h.Trials, trial)
 	}
 	return h
 }
 
 // withoutTrials returns h without the trials for which hasEnded returns true.
-func (h PersistedState) withoutTrials(hasEnded func(Trial) bool) PersistedState {
+func (h PersistedState) withoutTrials(hasEnded func(PartTrial) bool) PersistedState {
 	h.Trials = slices.DeleteFunc(slices.Clone(h.Trials), hasEnded)
 	return h
 }
@@ -75,7 +75,7 @@ func (h PersistedState) withoutTrials(hasEnded func(Trial) bool) PersistedState 
 // It also ends the trials that are over, or whose part has changed again.
 func (h PersistedState) revertingDead(deaths map[resource.Ref]Death, now Moment) (_ PersistedState, all []resource.Revert) {
 	parts, values := h.Declaration.Split(), h.Declaration.Values
-	h = h.withoutTrials(func(t Trial) bool { return t.Since.Boot != now.Boot || parts[t.Part].Digest(values) != t.Digest })
+	h = h.withoutTrials(func(t PartTrial) bool { return t.Since.Boot != now.Boot || parts[t.Part].Digest(values) != t.Digest })
 	for _, t := range h.Trials {
 		i := slices.IndexFunc(t.Workloads, func(ref resource.Ref) bool { return t.covers(deaths[ref].At) })
 		if i < 0 {
@@ -90,14 +90,14 @@ func (h PersistedState) revertingDead(deaths map[resource.Ref]Death, now Moment)
 			h.PendingConfirm.Before = h.PendingConfirm.revertingPart(t)
 		}
 		h = h.revertingTo(h.Declaration.Reverting(t.Before, ids), []resource.Revert{revert})
-		h = h.withoutTrials(func(other Trial) bool { return other.Part == t.Part })
+		h = h.withoutTrials(func(other PartTrial) bool { return other.Part == t.Part })
 		all = append(all, revert)
 	}
-	return h.withoutTrials(func(t Trial) bool { return now.Up > t.Since.Up+t.Within+trialGrace }), all
+	return h.withoutTrials(func(t PartTrial) bool { return now.Up > t.Since.Up+t.Within+trialGrace }), all
 }
 
 // revertingPart returns the declaration from before the unconfirmed one, with the part of the trial t as it was before t.
-func (p *PendingConfirm) revertingPart(t Trial) *resource.Declaration {
+func (p *PendingConfirm) revertingPart(t PartTrial) *resource.Declaration {
 	if p.Before == nil {
 		return nil
 	}

@@ -49,7 +49,7 @@ func twoParts(t *testing.T, generation, web, other int64) *resource.Declaration 
 		{ID: "web", Module: "web", Confirm: "5m", Resources: []resource.Ref{"file:/web", "service:web.service", "container:web"}},
 		{ID: "other", Module: "other", Resources: []resource.Ref{"file:/other", "service:other.service"}},
 	}
-	return &d
+	return d
 }
 
 func TestDeathInConfirmPeriodRevertsItsPart(t *testing.T) {

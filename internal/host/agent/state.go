@@ -38,7 +38,7 @@ type PersistedState struct {
 	// cleared when the agent reaches the control plane after applying it.
 	PendingConfirm *PendingConfirm `json:"trial,omitempty"`
 	// Trials holds the changed parts that are still reverted if one of their workloads dies.
-	Trials []Trial `json:"part_trials,omitempty"`
+	Trials []PartTrial `json:"part_trials,omitempty"`
 	// Retiring means that the agent must release all its resources and then delete its
 	// identity.
 	Retiring bool `json:"retiring,omitempty"`
