@@ -347,7 +347,8 @@ func (o *observer) applyDoubt(seen *SeenPlacement, r *blueprint.Renderer, p *api
 		isComplete := health.RanCommand || !r.HasHealthCommand(p)
 		passed = isComplete && !health.Failing && health.Generation >= p.Since
 	}
-	seen.Doubtful = health == nil || health.Healthy && health.CaughtUp
+	passesChecks := health != nil && health.Healthy && health.CaughtUp
+	seen.Doubtful = health == nil || passesChecks || health.Serving
 	seen.Answers = seen.Doubtful && passed && !o.restarting
 }
 

@@ -110,6 +110,9 @@ type Work struct {
 	Resolve map[resource.Ref]resource.Resolution
 	// Begin, if not nil, is called before each resource is read.
 	Begin func(index int, ref resource.Ref)
+	// Jobs, if not nil, lets the apply end before it has finished; see Line.InProgress. Only the running
+	// agent sets it, because only it comes back to finish.
+	Jobs *Jobs
 }
 
 // syncInterval is how many ledger entries for files are written between syncs. A crash between syncs
@@ -157,6 +160,15 @@ type applier struct {
 	packageLines map[resource.Ref]resource.Line
 	// markNotes holds what protectPackage has to report about the packages that it has tried to mark.
 	markNotes map[resource.Ref]string
+
+	// The remaining fields serve Jobs.
+	turn     turn
+	lane     *lane // the drivers of the steps that are not jobs; nil without Workers
+	declared map[resource.Ref]*resource.Resource
+	newParts []*part // the placements that this apply is the first to start
+	finished map[stepID]resource.Line
+	// removals holds the lines of the released resources, which later turns no longer find in the ledger.
+	removals []resource.Line
 }
 
 // Apply makes the machine match the declaration. It first removes resources that are no
@@ -164,11 +176,40 @@ type applier struct {
 // it differs, read back and recorded in the ledger of owned resources. A failure blocks
 // only its dependents. A ledger error aborts the apply and is returned, because a
 // change that cannot be recorded must not be made.
+//
+// With w.Jobs, Apply is one turn of an apply. The report covers all its turns so far.
 func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
+	a := w.Jobs.continued(w)
+	if a == nil {
+		a = newApplier(w, ledger)
+		w.Jobs.begin(a)
+	}
+	err := a.beginTurn(m, ledger)
+	a.report.Started = cmp.Or(a.report.Started, a.machine.Now())
+	a.report.Lines, a.workloadCount = slices.Clone(a.removals), 0
+	if err == nil {
+		err = a.applyAll()
+	}
+	w.Jobs.end(a, err)
+	syncErr := a.endTurn() // also after a failure, to keep the record of what was done
+	err = cmp.Or(err, syncErr)
+	a.report.Finished = a.machine.Now()
+	outcomes := make([]resource.Outcome, 0, len(a.report.Lines))
+	for _, l := range a.report.Lines {
+		outcomes = append(outcomes, l.Outcome)
+	}
+	a.report.Outcome = resource.Worst(outcomes...)
+	if err != nil {
+		a.report.Outcome = resource.OutcomeFailed
+	}
+	return a.report, err
+}
+
+func newApplier(w Work, ledger Ledger) *applier {
 	a := &applier{
 		Work:      w,
-		machine:   m,
 		ledger:    ledger,
+		report:    resource.Report{Generation: w.Declaration.Generation, Trigger: w.Trigger, Version: w.Version},
 		failures:  map[resource.Ref]resource.Outcome{},
 		lacksDisk: map[resource.Ref]bool{},
 		locked:    map[resource.Ref]bool{},
@@ -179,23 +220,7 @@ func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
 		stops:     map[resource.Ref]resource.Line{},
 	}
 	a.sortDeclaration()
-	a.report = resource.Report{Generation: w.Declaration.Generation, Trigger: w.Trigger, Started: m.Now(), Version: w.Version}
-	if reader, ok := m.(DeclarationReader); ok {
-		reader.Expect(a.Declaration, w.Names)
-	}
-	err := a.applyAll()
-	syncErr := a.sync() // also after a failure, to keep the record of what was done
-	err = cmp.Or(err, syncErr)
-	a.report.Finished = m.Now()
-	outcomes := make([]resource.Outcome, 0, len(a.report.Lines))
-	for _, l := range a.report.Lines {
-		outcomes = append(outcomes, l.Outcome)
-	}
-	a.report.Outcome = resource.Worst(outcomes...)
-	if err != nil {
-		a.report.Outcome = resource.OutcomeFailed
-	}
-	return a.report, err
+	return a
 }
 
 // applyAll runs the stages of an apply and adds one line per resource to the report. It returns
@@ -232,13 +257,15 @@ func (a *applier) applyAll() error {
 		if r.IsWorkload() {
 			a.workloadCount++
 		}
-		if err := a.applyAndReport(r, ref); err != nil {
+		line, err := a.step(stageApply, ref, func() (resource.Line, error) { return a.applyAndVerify(r, ref) })
+		if err != nil {
 			return ledgerError(ref, err)
 		}
+		a.report.Lines = append(a.report.Lines, line)
 	}
 
 	for _, ref := range releaseLast {
-		if err := a.release(ref); err != nil {
+		if err := a.release(stageRemoveLast, ref); err != nil {
 			return ledgerError(ref, err)
 		}
 	}
@@ -246,26 +273,26 @@ func (a *applier) applyAll() error {
 	return nil
 }
 
-// applyAndReport applies the declared resource r, whose reference is ref, and adds its line to the
+// applyAndVerify applies the declared resource r, whose reference is ref, and returns its line for the
 // report. It returns only errors of the ledger.
-func (a *applier) applyAndReport(r *resource.Resource, ref resource.Ref) error {
+func (a *applier) applyAndVerify(r *resource.Resource, ref resource.Ref) (resource.Line, error) {
 	entryBefore, _ := a.ledger.Get(ref)
 	line, err := a.applyGuarded(r)
 	if err != nil {
-		return err
+		return line, err
 	}
 	if err := a.recordNotCreated(ref, entryBefore); err != nil {
-		return err
+		return line, err
 	}
 	if err := a.checkMountedDisk(r, line); err != nil {
 		line = failedLine("%v", err)
 	}
 	line.Ref = ref
 	if err := a.protectPackage(r, &line); err != nil {
-		return err
+		return line, err
 	}
 	if err := a.revokeKeysAnyway(r, &line); err != nil {
-		return err
+		return line, err
 	}
 	if isApplyFailure(line) {
 		a.failures[ref] = line.Outcome
@@ -283,8 +310,7 @@ func (a *applier) applyAndReport(r *resource.Resource, ref resource.Ref) error {
 			line.AddReason(err.Error())
 		}
 	}
-	a.report.Lines = append(a.report.Lines, line)
-	return nil
+	return line, nil
 }
 
 // A Verifier is a Resources that notices faults which no apply can repair.
@@ -344,13 +370,7 @@ func (a *applier) recordIntents() error {
 			}
 			continue
 		}
-		o, owned, err := a.claimResource(r)
-		switch {
-		case err != nil: // applyResource meets the same error later, and reports it
-			err = a.recordUnreadAdoption(r)
-		case owned:
-			err = a.record(o)
-		}
+		_, err := a.step(stageClaim, ref, func() (resource.Line, error) { return resource.Line{}, a.recordIntent(r) })
 		if err != nil {
 			return ledgerError(ref, err)
 		}
@@ -358,6 +378,18 @@ func (a *applier) recordIntents() error {
 	// Sync the ledger even if nothing was written: entries written by an earlier run
 	// may not be durable yet.
 	return a.sync()
+}
+
+// recordIntent is the work of recordIntents for one resource.
+func (a *applier) recordIntent(r *resource.Resource) error {
+	o, owned, err := a.claimResource(r)
+	switch {
+	case err != nil: // applyResource meets the same error later, and reports it
+		return a.recordUnreadAdoption(r)
+	case owned:
+		return a.record(o)
+	}
+	return nil
 }
 
 // wantsAdoption reports whether r is declared as adopted, and no operator has chosen to keep the

@@ -133,6 +133,7 @@ func (a *applier) recordGivenUp() error {
 			continue
 		}
 		o.GivenUp = true
+		a.Jobs.withdraw(ref) // its step would overwrite the entry
 		if err := a.record(o); err != nil {
 			return ledgerError(ref, err)
 		}

@@ -197,16 +197,18 @@ func (a *applier) dropNeedlessMarks(before []resource.Owned, changes []packageCh
 		}
 	}
 	for _, o := range before {
+		_, mayRestart := isNeeded[dependent{o.Ref, restart}]
+		_, mayReload := isNeeded[dependent{o.Ref, reload}]
+		if !mayRestart && !mayReload {
+			continue
+		}
 		if isNeeded[dependent{o.Ref, restart}] {
 			o.RestartDigest, o.OutdatedInstance = outdated, ""
 		}
 		if isNeeded[dependent{o.Ref, reload}] {
 			o.ReloadDigest, o.OutdatedInstance = outdated, ""
 		}
-		if marked, _ := a.ledger.Get(o.Ref); sameEntry(o, marked) {
-			continue
-		}
-		if err := a.ledger.Write(o); err != nil {
+		if err := a.resetMarks(o); err != nil {
 			return err
 		}
 	}

@@ -90,7 +90,7 @@ func (a *applier) markManual(marker PackageMarker, first *resource.Resource) err
 // restoreMarks does the work of restoreMark for all the undeclared packages in one change.
 func (a *applier) restoreMarks(undeclared []resource.Owned) {
 	marker, canMark := a.machine.(PackageMarker)
-	isPostponed := a.Declaration.FirstUnidentified() != ""
+	isPostponed := a.Declaration.FirstUnidentified() != "" || a.isPackageManagerBusy()
 	if !canMark || a.DryRun || isPostponed {
 		return
 	}

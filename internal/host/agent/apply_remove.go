@@ -53,7 +53,7 @@ func (a *applier) removeUndeclared() (releaseLast []resource.Ref, err error) {
 			a.report.Lines = append(a.report.Lines, postponed)
 		} else if isRestoredLast(o) || a.isPrimaryGroup(o.Ref) {
 			releaseLast = append(releaseLast, o.Ref)
-		} else if err := a.release(o.Ref); err != nil {
+		} else if err := a.release(stageRemove, o.Ref); err != nil {
 			return nil, ledgerError(o.Ref, err)
 		}
 	}
@@ -124,21 +124,14 @@ func (a *applier) findOwnedChild(o resource.Owned, ownedResources []resource.Own
 
 // release removes an undeclared resource, and deletes its entry from the ledger, the agent's record of what
 // it manages. If the removal fails, the entry stays and the next apply retries.
-func (a *applier) release(ref resource.Ref) error {
-	o, _ := a.ledger.Get(ref)
-	remove := a.removeAndReact
-	if o.Exclusive {
-		remove = a.removeExclusive
-	}
-	line, err := remove(o)
-	line.Ref = ref
-	if err == nil {
-		// If this is a user whose removal has failed, still take away the user's SSH keys.
-		err = a.revokeKeysAnyway(nil, &line)
-	}
-	a.report.Lines = append(a.report.Lines, a.withRemarks(line))
+func (a *applier) release(s stage, ref resource.Ref) error {
+	line, err := a.step(s, ref, func() (resource.Line, error) { return a.removeAndRevoke(stepID{s, ref}) })
+	a.report.Lines = append(a.report.Lines, line)
 	if err != nil {
 		return err
+	}
+	if line.InProgress {
+		return nil
 	}
 	if isFailedOrUnknown(line.Outcome) {
 		a.failures[ref] = line.Outcome
@@ -148,7 +141,28 @@ func (a *applier) release(ref resource.Ref) error {
 	if a.DryRun {
 		return nil
 	}
+	a.removals = append(a.removals, line)
 	return a.ledger.Forget(ref)
+}
+
+// removeAndRevoke is the step of release.
+func (a *applier) removeAndRevoke(id stepID) (line resource.Line, err error) {
+	o, _ := a.ledger.Get(id.ref)
+	switch {
+	case id.ref.Kind() == resource.KindUser && a.findObstacle(id) != "":
+		// Removing the user would kill a service that is still stopping.
+		line = resource.Line{Outcome: resource.OutcomeUnknown, Reason: "not removed yet"}
+	case o.Exclusive:
+		line, err = a.removeExclusive(o)
+	default:
+		line, err = a.removeAndReact(o)
+	}
+	line.Ref = id.ref
+	if err == nil {
+		// If this is a user who has not been removed, still take away the user's SSH keys.
+		err = a.revokeKeysAnyway(nil, &line)
+	}
+	return a.withRemarks(line), err
 }
 
 // removeAndReact calls Remove for o. If o is a workload that keeps running, and resources in its

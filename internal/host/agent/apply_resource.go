@@ -417,6 +417,9 @@ func (a *applier) noteIntact(changing resource.Ref) {
 		if !known || o.Pending || isRunning(o.Applied) {
 			continue
 		}
+		if a.Jobs.has(o.Ref) {
+			continue // reading it may take as long as its job
+		}
 		current, err := a.machine.Read(o.Ref)
 		a.intact[o.Ref] = err == nil && current.Satisfies(o.Applied)
 	}

@@ -137,7 +137,8 @@ func (a *applier) stopAll() (err error) {
 		if !mayBeActive || !startedByAgent(o) {
 			continue
 		}
-		line := a.stopWorkload(o)
+		line, stepErr := a.step(stageRemove, o.Ref, func() (resource.Line, error) { return a.stopWorkload(o), nil })
+		err = errors.Join(err, stepErr)
 		line.Ref = o.Ref
 		handled[o.Ref] = true
 		a.report.Lines = append(a.report.Lines, line)

@@ -58,7 +58,6 @@ type stage int
 
 const (
 	stageRemove stage = iota
-	stageStopForUnmount
 	stageClaim
 	stageStop
 	stageApply
@@ -66,10 +65,10 @@ const (
 )
 
 // takesDown reports whether the stage handles dependents before what they depend on.
-func (s stage) takesDown() bool { return s != stageClaim && s != stageApply && s != stageRemoveLast }
+func (s stage) takesDown() bool { return s == stageRemove || s == stageStop }
 
 // hasLine reports whether the stage's result is the resource's line in the report.
-func (s stage) hasLine() bool { return s == stageRemove || s == stageApply || s == stageRemoveLast }
+func (s stage) hasLine() bool { return s != stageClaim && s != stageStop }
 
 // A stepID identifies a step of an apply.
 type stepID struct {
@@ -161,9 +160,53 @@ func (j *Jobs) Close() {
 	j.unfinished = nil
 }
 
+// The following methods do nothing if j is nil.
+
+// continued returns the unfinished apply if w asks for its next turn, and otherwise nil.
+func (j *Jobs) continued(w Work) *applier {
+	if j == nil || j.unfinished == nil || w.Trigger != TriggerJob {
+		return nil
+	}
+	j.unfinished.Declaration.IsPatching = w.Declaration.IsPatching
+	return j.unfinished
+}
+
+// end notes that a turn of the apply a has ended with err. It withdraws the jobs for which the turn had
+// no step, and adds their lines to the report.
+func (j *Jobs) end(a *applier, err error) {
+	if j == nil {
+		return
+	}
+	for _, ref := range slices.Sorted(maps.Keys(j.running)) {
+		if _, hadStep := a.turn.inProgress[ref]; hadStep {
+			continue
+		}
+		if err == nil {
+			j.withdraw(ref)
+		}
+		a.report.Lines = slices.DeleteFunc(a.report.Lines, func(l resource.Line) bool { return l.Ref == ref })
+		a.report.Lines = append(a.report.Lines, a.awaitJob(j.running[ref]))
+	}
+	if err != nil || !a.report.InProgress() {
+		j.unfinished = nil
+	}
+}
+
+func (j *Jobs) has(ref resource.Ref) bool { return j != nil && j.running[ref] != nil }
+
+func (j *Jobs) withdraw(ref resource.Ref) {
+	if j.has(ref) {
+		j.running[ref].withdraw()
+	}
+}
+
 // begin makes a the current apply, and withdraws the jobs that its declaration no longer asks for. An
 // expunged machine wants none.
 func (j *Jobs) begin(a *applier) {
+	if j == nil {
+		return
+	}
+	j.unfinished = a
 	a.finished = map[stepID]resource.Line{}
 	a.declared = make(map[resource.Ref]*resource.Resource, len(a.Declaration.Resources))
 	for i := range a.Declaration.Resources {
@@ -184,7 +227,7 @@ func (j *Jobs) begin(a *applier) {
 }
 
 // restartStep makes the current apply begin its work on a resource anew, because something that the work
-// has already read is about to change. j may be nil.
+// has already read is about to change.
 func (j *Jobs) restartStep(ref resource.Ref) {
 	if j == nil {
 		return
@@ -212,7 +255,8 @@ func (a *applier) step(s stage, ref resource.Ref, do func() (resource.Line, erro
 		return line, nil // an earlier stage has not finished
 	}
 	job := a.Jobs.running[ref]
-	if job != nil && !job.isWithdrawn && job.stage > s {
+	isBeingApplied := job != nil && !job.isWithdrawn && job.stage == stageApply
+	if isBeingApplied && !s.hasLine() {
 		return resource.Line{}, nil // the apply that began the job has been through this stage
 	}
 	obstacle := a.findObstacle(id)
@@ -230,7 +274,7 @@ func (a *applier) step(s stage, ref resource.Ref, do func() (resource.Line, erro
 	if obstacle != "" && isFailedOrUnknown(line.Outcome) {
 		// The step has run ahead of its turn, which may be why it failed. It will be repeated.
 		delete(a.failures, ref)
-		return a.await(id, obstacle), nil
+		return a.await(id, line.Reason+"; "+obstacle), nil
 	}
 	a.finished[id] = line
 	if s.hasLine() {
@@ -257,7 +301,11 @@ func (a *applier) advance(id stepID, do func() (resource.Line, error)) (resource
 			return resource.Line{}, err
 		}
 	}
+	return a.start(id, do)
+}
 
+// start begins a step, and makes it a job if it does not finish in time.
+func (a *applier) start(id stepID, do func() (resource.Line, error)) (resource.Line, error) {
 	since := a.machine.Now()
 	if a.lane.run(do, a.deadlineFor(id)) {
 		return a.lane.line, a.lane.err
@@ -268,6 +316,23 @@ func (a *applier) advance(id stepID, do func() (resource.Line, error)) (resource
 	a.Jobs.running[id.ref] = &job{stepID: id, lane: a.lane, owner: a, goal: a.goalOf(id.ref), since: since}
 	a.openLane()
 	return resource.Line{}, nil
+}
+
+// tryQuickly makes a change outside an apply. It returns ErrInProgress if the resource has a job, or if
+// the change becomes one. No step will resume that job, so an apply repeats the change when it has ended.
+func (a *applier) tryQuickly(ref resource.Ref, change func() error) error {
+	if a.lane == nil {
+		return change()
+	}
+	if a.Jobs.has(ref) {
+		return ErrInProgress
+	}
+	_, err := a.start(stepID{stageApply, ref}, func() (resource.Line, error) { return resource.Line{}, change() })
+	if !a.Jobs.has(ref) {
+		return err
+	}
+	a.Jobs.running[ref].isWithdrawn = true
+	return ErrInProgress
 }
 
 // resume continues a job's step if its call has ended. The step belongs to the apply that began it, which
@@ -281,7 +346,7 @@ func (a *applier) resume(job *job) (resource.Line, error) {
 	if err := a.lane.close(); err != nil {
 		return resource.Line{}, err
 	}
-	job.owner.machine, job.owner.ledger = job.lane, a.ledger
+	job.owner.machine, job.owner.ledger, job.owner.workloadCount = job.lane, a.ledger, a.workloadCount
 	isFinished := job.lane.resume(a.deadlineFor(job.stepID))
 	a.openLane()
 	if !isFinished {
@@ -347,7 +412,7 @@ func (a *applier) beginTurn(m Resources, ledger Ledger) error {
 	} else if reader, ok := m.(DeclarationReader); ok {
 		reader.Expect(a.Declaration, a.Names)
 	}
-	a.turn = turn{deadline: a.machine.Now().Add(turnPatience)}
+	a.turn = turn{number: a.turn.number + 1, deadline: a.machine.Now().Add(turnPatience)}
 	if a.Jobs == nil {
 		return nil
 	}
@@ -372,20 +437,4 @@ func (a *applier) endTurn() error {
 		err = errors.Join(err, a.lane.close())
 	}
 	return err
-}
-
-// reportStrayJobs withdraws the jobs for which the turn had no step, and adds their lines to the report.
-func (a *applier) reportStrayJobs() {
-	for _, ref := range slices.Sorted(maps.Keys(a.Jobs.running)) {
-		isReported := func(l resource.Line) bool { return l.Ref == ref && l.InProgress }
-		if slices.ContainsFunc(a.report.Lines, isReported) {
-			continue
-		}
-		job := a.Jobs.running[ref]
-		if _, hasStep := a.turn.inProgress[ref]; !hasStep {
-			job.withdraw()
-		}
-		a.report.Lines = slices.DeleteFunc(a.report.Lines, func(l resource.Line) bool { return l.Ref == ref })
-		a.report.Lines = append(a.report.Lines, a.awaitJob(job))
-	}
 }

@@ -267,6 +267,12 @@ func (l *lane) SetAutomatic(names []string, automatic bool) error {
 	return callIf(l, func(m PackageMarker) error { return m.SetAutomatic(names, automatic) })
 }
 
+func (l *lane) OrderBoot(units map[string]*BootOrder) map[string]error {
+	// If the drivers cannot be opened, every service reports that by itself.
+	failures, _ := askIf(l, func(o BootOrderer) (map[string]error, error) { return o.OrderBoot(units), nil })
+	return failures
+}
+
 func (l *lane) Remarks(ref resource.Ref) []string {
 	if remarker, ok := l.worker.(Remarker); ok {
 		return remarker.Remarks(ref)

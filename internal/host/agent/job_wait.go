@@ -26,6 +26,7 @@ var unknownParts = []*part{{}}
 
 // A turn holds the state of one turn of an apply.
 type turn struct {
+	number    int       // counts from 1
 	deadline  time.Time // for the current step; see deadlineFor
 	lastParts []*part   // of the previous step's resource
 
@@ -83,7 +84,7 @@ func (j *Jobs) noteParts(a *applier) {
 
 // findObstacle returns why a step must wait, or "".
 func (a *applier) findObstacle(id stepID) string {
-	if a.Trigger == TriggerCutOff {
+	if a.Jobs == nil || a.Trigger == TriggerCutOff {
 		return "" // every workload of an expunged machine stops, even out of order
 	}
 	if reason := a.findPackageObstacle(id); reason != "" {
@@ -115,6 +116,11 @@ func (a *applier) findPackageObstacle(id stepID) string {
 		}
 	}
 	return ""
+}
+
+// isPackageManagerBusy reports whether a patch or a job is using the package manager.
+func (a *applier) isPackageManagerBusy() bool {
+	return a.findObstacle(stepID{stageRemove, resource.NewRef(resource.KindPackage, "")}) != ""
 }
 
 // isRemovedWithPackage reports whether a step removes a service whose part also had a package that is no
@@ -175,6 +181,19 @@ func (a *applier) findUser(ref resource.Ref) string {
 	return ""
 }
 
+// mayUse reports whether a resource that is being stopped or removed may need the resource ref until then.
+func (a *applier) mayUse(user, ref resource.Ref) bool {
+	o, _ := a.ledger.Get(user)
+	if slices.Contains(o.Needs, ref) {
+		return true
+	}
+	needsRuntime := user.Kind() == resource.KindContainer || user.Kind() == resource.KindVM
+	if isRuntime(ref) {
+		return needsRuntime
+	}
+	return ref.Kind() == resource.KindDisk && user.Kind().IsWorkload() // it may have files open there
+}
+
 // mayRevokeAccess reports whether a step may take away someone's access to the machine. Such a step is tried
 // even if it has an obstacle.
 func (a *applier) mayRevokeAccess(id stepID) bool {
@@ -211,9 +230,6 @@ func (a *applier) awaitJob(j *job) resource.Line {
 		delete(a.Jobs.results, j.ref)
 	}
 	reason := j.describe()
-	if j.isWithdrawn {
-		reason += "; that is no longer wanted, but has not ended yet"
-	}
 	held := a.Jobs.parts[j.ref]
 	if j.stage.takesDown() {
 		// A placement that the same change starts may need the ports or the disk that are being freed.
@@ -270,5 +286,5 @@ func (a *applier) mayNeedReaction(ref resource.Ref) bool {
 	}
 	o, _ := a.ledger.Get(ref)
 	isAwaited := func(trigger resource.Ref) bool { return a.turn.inProgress[trigger].IsPending() }
-	return a.dueReaction(r, o) != noReaction || slices.ContainsFunc(r.Triggers(), isAwaited)
+	return a.dueReaction(r, o) != noReaction || slices.ContainsFunc(a.graph.Triggers(ref), isAwaited)
 }

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -18,13 +19,9 @@ const (
 	triggerTimer       = "timer"
 	triggerReconnect   = "reconnect"
 	triggerGiveUp      = "give_up"
-	// TriggerDisk means that a declared disk has disappeared or returned.
-	TriggerDisk = "disk"
-	// TriggerGuest means that a virtual machine has stopped by itself.
-	TriggerGuest = "guest"
-	// TriggerContainer means that a placement has become unhealthy, and has a container that the container
-	// runtime does not restart, so that the agent must. See Supervised.
-	TriggerContainer = "container"
+	// TriggerMonitor means that a workload, a disk or a fact of the machine differs from what the last apply
+	// left behind. See Watcher.
+	TriggerMonitor = "monitor"
 )
 
 const (
@@ -90,11 +87,13 @@ type node struct {
 	trigger          string         // reason to reconcile now; if empty, wait for the timer
 	reconcileAt      time.Duration  // time of the next periodic reconcile
 	awaitsFirstApply bool           // a new declaration has not been applied yet
+	isApplying       bool           // the last apply has not finished
 	clean            bool           // the last apply had no failed or unknown resources
 	failing          []resource.Ref // resources that failed in the last apply
 	hasDeferred      bool           // the last apply put off some resources until finishRetirement runs
 	giveUp           []resource.Ref // resources that an operator has told the agent to stop trying to remove or stop
 	retryDelay       time.Duration  // current delay before retrying failed workloads
+	isRetryScheduled bool           // the last apply has raised retryDelay
 	updateCheckDue   bool           // an apply has run since the last check for an agent update
 
 	// Reporting to the control plane.
@@ -154,10 +153,9 @@ func (n *node) runOnce() error {
 		n.unsaved = n.Store.Save(n.state) != nil
 	}
 	// A declaration can require confirmation: the agent must reach the control plane within a set time
-	// after applying it. Revert such a declaration if the time has run out. A newly received declaration
-	// is always applied once first, even if saving it has used up the time.
-	pending := n.state.PendingConfirm
-	if pending != nil && pending.Remaining(n.Clock.Moment()) <= 0 && !n.awaitsFirstApply {
+	// after applying it. Revert such a declaration if the time has run out.
+	pending := n.runningConfirm()
+	if pending != nil && pending.Remaining(n.Clock.Moment()) <= 0 {
 		if pending.Applied && !n.triedToConfirm {
 			// Poll once before reverting. The time may have run out only because the machine was off.
 			n.pollAt = 0
@@ -189,6 +187,19 @@ func (n *node) runOnce() error {
 	return nil
 }
 
+// runningConfirm returns the pending confirmation, or nil if there is none or its time does not run yet. A
+// newly received declaration is always applied first, even if that takes longer than its period.
+func (n *node) runningConfirm() *PendingConfirm {
+	pending := n.state.PendingConfirm
+	if pending == nil || n.awaitsFirstApply {
+		return nil
+	}
+	if n.isApplying && !pending.Applied {
+		return nil
+	}
+	return pending
+}
+
 // wasUpdated reports whether the agent binary was replaced. It checks once per apply,
 // and not while a declaration awaits confirmation.
 func (n *node) wasUpdated() bool {
@@ -210,7 +221,7 @@ func (n *node) idleTime() time.Duration {
 	if n.stop.needsConfirmation() {
 		wait = min(wait, n.stop.confirmAt-now.Up)
 	}
-	if pending := n.state.PendingConfirm; pending != nil {
+	if pending := n.runningConfirm(); pending != nil {
 		wait = min(wait, max(pending.Remaining(now), 0))
 	}
 	return wait
@@ -240,12 +251,18 @@ func (n *node) saveBestEffort(h PersistedState) {
 // reconcile applies the saved declaration, if applying is allowed.
 func (n *node) reconcile() {
 	trigger := n.trigger
+	if trigger == TriggerJob && n.mayContinueApply() {
+		n.trigger = ""
+		n.apply(trigger)
+		n.revertDead()
+		return
+	}
 	switch {
 	// While the node is releasing its resources in order to leave the fleet, every report has the trigger
 	// TriggerRetire. The control plane needs such a report to recognize that the node has finished.
 	case n.state.Retiring:
 		trigger = resource.TriggerRetire
-	case trigger == "":
+	case trigger == "", trigger == TriggerJob:
 		trigger = triggerTimer
 	}
 	n.scheduleReconcile()
@@ -265,12 +282,19 @@ func (n *node) reconcile() {
 		return
 	}
 	n.apply(trigger)
+	n.revertDead()
+}
+
+// mayContinueApply reports whether the last apply is unfinished, and no new one is due in its place.
+func (n *node) mayContinueApply() bool {
+	mayApply := n.state.CutOff == "" && n.state.Declaration != nil && !n.ledgerLost
+	return n.isApplying && mayApply && n.Clock.Moment().Up < n.reconcileAt
 }
 
 // scheduleReconcile clears the pending trigger and schedules the next periodic reconcile.
 func (n *node) scheduleReconcile() {
 	n.trigger = ""
-	n.awaitsFirstApply = false
+	n.awaitsFirstApply, n.isRetryScheduled = false, false
 	n.reconcileAt = n.Clock.Moment().Up + withJitter(reconcileInterval, n.Clock.Rand())
 }
 
@@ -291,19 +315,27 @@ func (n *node) apply(trigger string) {
 	}
 
 	r, err := n.Applier.Apply(d, trigger)
+	wasApplying := n.isApplying
+	n.isApplying = err == nil && r.InProgress()
 	if errors.Is(err, ErrLost) {
 		n.markLedgerLost()
 		return
 	}
+	if (wasApplying || n.isApplying) && n.failures == 0 {
+		n.pollAt = 0 // report on each turn, and ask for news
+	}
+	if trigger == TriggerJob && r.Trigger == resource.TriggerRequested {
+		r.Trigger = trigger // the first turn has answered that request, and this one must not answer a later one
+	}
 	if err != nil {
 		n.Log(err.Error())
-		r.Trigger = trigger
+		r.Trigger = cmp.Or(r.Trigger, trigger)
 		r = n.failedReport(r, err.Error())
 	}
 	r.Generation = d.Generation
-	n.clean = !isFailedOrUnknown(r.Outcome)
+	n.clean = !isFailedOrUnknown(r.Outcome) && !n.isApplying
 	n.hasDeferred = slices.ContainsFunc(r.Lines, func(l resource.Line) bool { return l.Deferred })
-	n.updateCheckDue = true
+	n.updateCheckDue = !r.HasJob(Uninterruptible...)
 	failedBefore := n.failing
 	n.scheduleRetry(r)
 	n.queueReport(r)
@@ -317,7 +349,10 @@ func (n *node) apply(trigger string) {
 		n.report.Outcome = resource.OutcomeFailed
 		return
 	}
-	next := n.state
+	if n.state.isStillApplying(r) {
+		return
+	}
+	next := n.state.withTrials(r, n.Clock.Moment())
 	next.PendingConfirm = new(*pending)
 	next.PendingConfirm.Since = n.Clock.Moment()
 	next.PendingConfirm.Applied = true
@@ -368,10 +403,15 @@ func (n *node) markLedgerLost() {
 // revert can leave the node unable to reach the control plane. A removal is retried because its obstacle,
 // such as a shell in a disk's directory, ends without an event, and a drain or a move may be waiting for it.
 func (n *node) scheduleRetry(r resource.Report) {
+	failedBefore := n.failing
 	n.failing = nil
 	retry := false
 	for _, l := range r.Lines {
-		if l.Outcome != resource.OutcomeFailed && !l.CanGiveUp {
+		if l.InProgress && slices.Contains(failedBefore, l.Ref) {
+			n.failing = append(n.failing, l.Ref)
+		}
+		hasFailed := l.Outcome == resource.OutcomeFailed || l.CanGiveUp
+		if !hasFailed || l.InProgress {
 			continue
 		}
 		if l.CanGiveUp || l.Ref.Kind().IsWorkload() || l.Ref == resource.NetworkRef {
@@ -382,9 +422,14 @@ func (n *node) scheduleRetry(r resource.Report) {
 		}
 	}
 	if !retry {
-		n.retryDelay = 0
+		if !n.isApplying {
+			n.retryDelay = 0
+		}
 		return
 	}
-	n.retryDelay = backoff.Next(n.retryDelay, workloadRetry, reconcileInterval)
+	if !n.isRetryScheduled { // an earlier turn of the apply may have failed too
+		n.retryDelay = backoff.Next(n.retryDelay, workloadRetry, reconcileInterval)
+		n.isRetryScheduled = true
+	}
 	n.reconcileAt = min(n.reconcileAt, n.Clock.Moment().Up+n.retryDelay)
 }

@@ -27,7 +27,7 @@ func (h PersistedState) unappliedNetwork(r resource.Report) (resource.Line, bool
 		return resource.Line{}, false
 	}
 	for _, l := range r.Lines {
-		networkFailed := l.Ref == resource.NetworkRef && !isAsDeclared(l.Outcome)
+		networkFailed := l.Ref == resource.NetworkRef && !isAsDeclared(l.Outcome) && !l.InProgress
 		wholeApplyFailed := l.Ref == resource.DeclarationRef && l.Outcome == resource.OutcomeFailed
 		if networkFailed || wholeApplyFailed {
 			return resource.Line{Ref: resource.NetworkRef, Reason: l.Reason}, true

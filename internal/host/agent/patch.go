@@ -46,7 +46,7 @@ func (b PatchBaseline) Check(r resource.Report) error {
 // markUpdatedPackages finds the declared packages that a patch has updated, and schedules a restart or
 // reload of each workload that is declared to restart or reload when one of those packages changes.
 func (a *applier) markUpdatedPackages() error {
-	if a.AfterPatch == nil {
+	if a.AfterPatch == nil || a.turn.number > 1 {
 		return nil
 	}
 	for i := range a.Declaration.Resources {

@@ -195,7 +195,12 @@ func revertibleChanges(before, d *resource.Declaration) (all []change) {
 // reverting returns h with the given parts put back as they were before the unconfirmed declaration.
 // Any other changes of that declaration still await confirmation.
 func (h PersistedState) reverting(reverts []resource.Revert) PersistedState {
-	sent, before := h.Sent(), h.PendingConfirm.Before
+	return h.revertingTo(h.PendingConfirm.Before, reverts)
+}
+
+// revertingTo returns h with the given parts put back as they are in the declaration before.
+func (h PersistedState) revertingTo(before *resource.Declaration, reverts []resource.Revert) PersistedState {
+	sent := h.Sent()
 	h.Reverts = slices.Clone(h.Reverts)
 	for _, r := range reverts {
 		r.Generation = h.Newest
@@ -203,7 +208,7 @@ func (h PersistedState) reverting(reverts []resource.Revert) PersistedState {
 		h.Reverts = append(h.Reverts, RevertedPart{Revert: r, Change: changeDigest(sent, before, r.Part), Since: startOf(sent, r.Part)})
 	}
 	h = h.withDeclaration(sent, before)
-	if len(h.unconfirmed()) == 0 {
+	if h.PendingConfirm != nil && len(h.unconfirmed()) == 0 {
 		h.PendingConfirm = nil
 	}
 	return h
@@ -246,7 +251,7 @@ func (h PersistedState) revertsForFailures(r resource.Report, failedBefore []res
 			if c.part().Confirm == "" || l.Outcome != resource.OutcomeFailed {
 				return false
 			}
-			if l.Crashed || slices.Contains(failedBefore, l.Ref) {
+			if l.Crashed || l.InProgress || slices.Contains(failedBefore, l.Ref) {
 				return false
 			}
 			isFailedResource := func(r *resource.Resource) bool { return r.Ref() == l.Ref }
@@ -271,6 +276,22 @@ func (h PersistedState) revertsForFailures(r resource.Report, failedBefore []res
 	return all
 }
 
+// isStillApplying reports whether the period for confirmation cannot begin yet, because the apply r has not
+// finished a part that is known to be able to disconnect the node. If there is no such part, every
+// unconfirmed one counts.
+func (h PersistedState) isStillApplying(r resource.Report) bool {
+	if !r.InProgress() {
+		return false
+	}
+	lines, changes := linesByRef(r), h.unconfirmed()
+	if slices.ContainsFunc(changes, change.isProtected) {
+		changes = slices.DeleteFunc(changes, func(c change) bool { return !c.isProtected() })
+	}
+	return slices.ContainsFunc(changes, func(c change) bool {
+		return c.has(func(r *resource.Resource) bool { return lines[r.Ref()].InProgress })
+	})
+}
+
 // retryingAll returns h with every reverted change marked for another attempt. The agent retries a
 // change itself, unless that restarts a running placement; then it requests the attempt from the planner.
 func (h PersistedState) retryingAll() PersistedState {
@@ -292,8 +313,11 @@ func (h PersistedState) nextRetry() int {
 }
 
 // revert puts the given parts back as they were before the unconfirmed declaration, and applies the result.
-func (n *node) revert(reverts []resource.Revert) {
-	n.saveBestEffort(n.state.reverting(reverts)) // the machine must reconnect even if the save fails
+func (n *node) revert(reverts []resource.Revert) { n.applyRevert(n.state.reverting(reverts), reverts) }
+
+// applyRevert saves the state h, in which the given reverts have taken effect, and applies its declaration.
+func (n *node) applyRevert(h PersistedState, reverts []resource.Revert) {
+	n.saveBestEffort(h) // the machine must reconnect even if the save fails
 	for _, r := range reverts {
 		n.Log(fmt.Sprintf("declaration %d: %s", n.state.Newest, r))
 	}

@@ -79,6 +79,10 @@ func (n *node) loadShared() {
 			p.loaded, p.loadError = 0, ""
 		case version != p.loaded && began >= p.loadAt:
 			err := n.Applier.ApplyShared(n.state.Declaration, name)
+			if errors.Is(err, ErrInProgress) {
+				n.awaitSharedJob()
+				continue
+			}
 			n.noteError(&p.loadError, err, "cannot load version %d of %s", version, name)
 			if err == nil {
 				p.loaded = version
@@ -87,6 +91,13 @@ func (n *node) loadShared() {
 				p.loadAt = now + min(slowFailurePause*(now-began), reconcileInterval)
 			}
 		}
+	}
+}
+
+// awaitSharedJob makes sure that an apply reports the job that keeps a shared set from loading.
+func (n *node) awaitSharedJob() {
+	if !n.isApplying {
+		n.reconcile()
 	}
 }
 

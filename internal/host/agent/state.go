@@ -37,6 +37,8 @@ type PersistedState struct {
 	// PendingConfirm is set if the newest declaration requires confirmation. It is
 	// cleared when the agent reaches the control plane after applying it.
 	PendingConfirm *PendingConfirm `json:"trial,omitempty"`
+	// Trials holds the changed parts that are still reverted if one of their workloads dies.
+	Trials []PartTrial `json:"part_trials,omitempty"`
 	// Retiring means that the agent must release all its resources and then delete its
 	// identity.
 	Retiring bool `json:"retiring,omitempty"`
@@ -142,6 +144,7 @@ func (h PersistedState) Accept(d resource.Declaration, now Moment) (PersistedSta
 		Capability:  api.Capability,
 		Declaration: &d,
 		MemberBoot:  h.MemberBoot,
+		Trials:      h.Trials,
 	}
 	if h.Retiring {
 		// Rotating a secret creates a new generation, which must not bring back a retiring node's resources.
@@ -154,13 +157,17 @@ func (h PersistedState) Accept(d resource.Declaration, now Moment) (PersistedSta
 
 	// Decide whether the changes are to be reverted unless the agent can reach the control plane after
 	// applying them. That always holds for the second attempt at a change that was reverted before.
-	within := confirmTimeout(next.Declaration, h.Declaration)
-	retry := h.isRetriedBy(&d)
+	before, retry := h.Declaration, h.isRetriedBy(&d)
+	if pending := h.PendingConfirm; pending != nil && !pending.Applied {
+		// The previous declaration is still being applied, so its changes have not been confirmed either.
+		before, retry = pending.Before, retry || pending.Retry
+	}
+	within := confirmTimeout(next.Declaration, before)
 	if retry {
 		within = cmp.Or(within, resource.NetworkConfirm)
 	}
 	if within > 0 {
-		next.PendingConfirm = &PendingConfirm{Before: h.Declaration, Within: within, Since: now, Retry: retry}
+		next.PendingConfirm = &PendingConfirm{Before: before, Within: within, Since: now, Retry: retry}
 		if len(next.unconfirmed()) == 0 {
 			next.PendingConfirm = nil
 		}
@@ -181,6 +188,7 @@ func (h PersistedState) Confirmed() PersistedState {
 func (h PersistedState) Retired() PersistedState {
 	h.Declaration = &resource.Declaration{Generation: h.Newest, Resources: []resource.Resource{}}
 	h.PendingConfirm, h.Delivered, h.Reverts, h.Withheld = nil, nil, nil, nil
+	h.Trials = nil
 	h.Retiring = true
 	return h
 }

@@ -26,11 +26,14 @@ func (a *applier) stopDeclared() error {
 		}
 	}
 	for _, o := range sortForRemoval(stopped) {
-		line, err := a.applyStopped(a.Declaration.Find(o.Ref))
+		r := a.Declaration.Find(o.Ref)
+		line, err := a.step(stageStop, o.Ref, func() (resource.Line, error) { return a.applyStopped(r) })
 		if err != nil {
 			return ledgerError(o.Ref, err)
 		}
-		a.stops[o.Ref] = line
+		if !line.InProgress {
+			a.stops[o.Ref] = line
+		}
 	}
 	return nil
 }

@@ -41,6 +41,7 @@ func (a *applier) markDependents(ref resource.Ref) (undo func() error, err error
 		if a.DryRun || !known {
 			continue
 		}
+		a.Jobs.restartStep(d.workload)
 		marked := o
 		digest := &marked.RestartDigest
 		if d.reaction == reload {
@@ -59,7 +60,7 @@ func (a *applier) markDependents(ref resource.Ref) (undo func() error, err error
 	undo = func() (err error) {
 		delete(a.changed, ref)
 		for _, o := range slices.Backward(unmarked) {
-			err = errors.Join(err, a.ledger.Write(o))
+			err = errors.Join(err, a.resetMarks(o))
 		}
 		return err
 	}
@@ -67,6 +68,18 @@ func (a *applier) markDependents(ref resource.Ref) (undo func() error, err error
 		return undo, nil
 	}
 	return undo, a.sync()
+}
+
+// resetMarks gives a workload's ledger entry the restarts and reloads that are due in the entry o. It keeps
+// the rest of the entry, which other steps may have changed since o was read.
+func (a *applier) resetMarks(o resource.Owned) error {
+	current, known := a.ledger.Get(o.Ref)
+	next := current
+	next.RestartDigest, next.ReloadDigest, next.OutdatedInstance = o.RestartDigest, o.ReloadDigest, o.OutdatedInstance
+	if !known || sameEntry(next, current) {
+		return nil
+	}
+	return a.ledger.Write(next)
 }
 
 // A dependent is a workload that reacts to a trigger.

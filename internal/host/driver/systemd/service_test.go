@@ -143,6 +143,206 @@ func testStuckStart(t *testing.T, s *Driver) {
 	declare(t, s, "stuck.service", false, false)
 }
 
+// systemd rereads a unit file only on reload.
+func changedUnit(t *testing.T, s *Driver) {
+	writeUnit(t, "b.service", "[Service]\nEnvironment=WHICH=one\nExecStart=/bin/sh -c 'echo $WHICH >/run/which; exec sleep 1000'"+installSection)
+	declare(t, s, "b.service", true, true)
+	writeUnit(t, "b.service", "[Service]\nEnvironment=WHICH=two\nExecStart=/bin/sh -c 'echo $WHICH >/run/which; exec sleep 1000'"+installSection)
+	if err := s.Restart("b.service"); err != nil {
+		t.Error(err)
+	}
+	testbed.WaitFor(t, "the service runs with its new unit file", func() bool {
+		b, _ := os.ReadFile("/run/which")
+		return string(b) == "two\n"
+	})
+	declare(t, s, "b.service", false, false)
+	if err := os.Remove("/etc/systemd/system/b.service"); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func refusedUnits(t *testing.T, s *Driver) {
+	if err := os.Symlink("/dev/null", "/etc/systemd/system/masked.service"); err != nil {
+		t.Fatal(err)
+	}
+	for name, text := range map[string]string{
+		"exits.service": "[Service]\nExecStart=/bin/sh -c 'exit 3'" + installSection, "notify.service": "[Service]\nType=notify\nTimeoutStartSec=1\nExecStart=" + trap + installSection,
+		"absent.service": "[Service]\nExecStart=/no/such/program" + installSection, "once.service": "[Service]\nType=oneshot\nExecStart=/bin/true" + installSection,
+		"static.service": "[Service]\nExecStart=" + trap, "needs.service": "[Unit]\nRequires=exits-first.service\nAfter=exits-first.service\n[Service]\nExecStart=" + trap + installSection,
+		"exits-first.service": "[Service]\nType=oneshot\nExecStart=/bin/false", "bad.service": "[Service]\nType=nonsense" + installSection,
+		"deep.service":        "[Unit]\nBindsTo=needs.service\nAfter=needs.service\n[Service]\nExecStart=" + trap + installSection,
+		"killed.service":      "[Service]\nExecStart=/bin/sh -c 'kill -9 $$$$'" + installSection,
+		"passed-over.service": "[Unit]\nConditionPathExists=/\nConditionPathExists=!/etc\n[Service]\nExecStart=" + trap + installSection,
+	} {
+		writeUnit(t, name, text)
+	}
+	for name, words := range map[string]string{
+		"exits.service": "its program failed (exit status 3)", "notify.service": "it timed out", "absent.service": "exit status 203",
+		"once.service": "declare \"running\": false", "static.service": "has no [Install] section", "needs.service": "it needs exits-first.service, which has failed",
+		"deep.service":   "it needs exits-first.service, which has failed: its program failed (exit status 1)",
+		"masked.service": "systemctl unmask masked.service", "bad.service": "cannot use the unit file", "killed.service": "killed by a signal (signal 9, SIGKILL)",
+		"passed-over.service": "the start was skipped because ConditionPathExists=!/etc is not met", "nowhere.service": "this machine has no unit nowhere.service",
+	} {
+		err := putFailing(t, s, name)
+		if err == nil || !strings.Contains(err.Error(), words) {
+			t.Errorf("%s: %v", name, err)
+		} else {
+			t.Log(err)
+		}
+	}
+	declare(t, s, "static.service", false, true)
+	declare(t, s, "once.service", true, false)
+}
+
+// putFailing declares a unit that cannot run, and returns the driver's error. On a loaded machine, a program
+// may need longer than startWatchTime to fail. If the driver has watched for that long, putFailing tries again.
+func putFailing(t *testing.T, s *Driver, name string) error {
+	t.Helper()
+	const attempts = 5
+	for range attempts {
+		began := time.Now()
+		if err := s.Put(&resource.Service{Name: name}); err != nil {
+			return err
+		}
+		if time.Since(began) < startWatchTime {
+			return nil
+		}
+		if err := s.Halt(name); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return nil
+}
+
+func testSocketUnit(t *testing.T, s *Driver) {
+	listens := func(address string) bool {
+		c, err := net.Dial("tcp", address)
+		return err == nil && c.Close() == nil
+	}
+	writeUnit(t, "s.service", "[Service]\nExecStart=/bin/sleep 1000")
+	writeUnit(t, "s.socket", "[Socket]\nListenStream=127.0.0.1:7001"+installSection)
+	declare(t, s, "s.socket", true, true)
+	hosttest.Sh(t, "systemctl start s.service")
+	writeUnit(t, "s.socket", "[Socket]\nListenStream=127.0.0.1:7002"+installSection)
+	if err := s.Restart("s.socket"); err != nil || listens("127.0.0.1:7001") || !listens("127.0.0.1:7002") {
+		t.Errorf("the socket has not moved to its new port: %v", err)
+	}
+	serviceIs(t, s, "s.service", "no", "yes")
+	if err := s.Stop("s.socket"); err != nil || listens("127.0.0.1:7002") {
+		t.Errorf("the port is still open: %v", err)
+	}
+}
+
+func testPausedUnit(t *testing.T, s *Driver) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	must(s.Pause("p.service")) // before it has a unit
+	writeUnit(t, "p.service", "[Service]\nExecStart=/bin/sleep 1000"+installSection)
+	writeUnit(t, "p.socket", "[Socket]\nListenStream=127.0.0.1:7003"+installSection)
+	hosttest.Sh(t, "systemctl daemon-reload && systemctl enable --now p.socket && systemctl start p.service")
+	serviceIs(t, s, "p.service", resource.Blocked, "no")
+	declare(t, s, "p.service", true, true)
+
+	must(s.Pause("p.service"))
+	// The connection asks for the paused service until systemd closes the socket, which may be before Dial returns.
+	c, err := net.Dial("tcp", "127.0.0.1:7003")
+	if !errors.Is(err, syscall.ECONNRESET) {
+		must(err)
+		defer c.Close()
+	}
+	hosttest.Sh(t, "timeout 60 sh -c 'until systemctl is-failed p.socket; do sleep 0.1; done' && ! systemctl is-enabled p.service")
+	serviceIs(t, s, "p.service", resource.Blocked, "no")
+	declare(t, s, "p.service", true, true)
+	serviceIs(t, s, "p.socket", "yes", "yes")
+
+	// It is released only once its socket cannot start it.
+	must(s.Pause("p.service"))
+	must(s.Stop("p.service"))
+	serviceIs(t, s, "p.service", resource.Blocked, "no")
+	must(s.Stop("p.socket"))
+	must(s.Stop("p.service"))
+	serviceIs(t, s, "p.service", "no", "no")
+}
+
+func testSuspendedUnits(t *testing.T, s *Driver) {
+	const daemon = "[Service]\nExecStart=/bin/sleep 1000" + installSection
+	for _, name := range []string{"moved.service", "job.service", "shard@.service", "taken.service"} {
+		writeUnit(t, name, daemon)
+	}
+	writeUnit(t, "moved.socket", "[Socket]\nListenStream=127.0.0.1:7013"+installSection)
+	writeUnit(t, "job.timer", "[Timer]\nOnActiveSec=1ms"+installSection)
+	hosttest.Sh(t, "systemctl daemon-reload && systemctl enable taken.service")
+	s.declared = []resource.Resource{{Service: &resource.Service{Name: "job.timer"}, Stopped: true}}
+	defer func() { s.declared = nil }()
+	suspend := func() {
+		t.Helper()
+		if err := s.Suspend([]string{"job.timer"}, []string{"moved.service", "shard@1.service", "taken.service", "gone.service"}); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	suspend()
+	hosttest.Sh(t, "systemctl enable --now moved.socket moved && systemctl restart moved job.timer job shard@1 shard@2 taken")
+	hosttest.Sh(t, "rm -rf /run/systemd/system/moved.service.d && systemctl daemon-reload && systemctl start moved") // as after a boot
+	if err := s.EndSuspension(); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"moved.service", "moved.socket", "job.timer", "job.service", "shard@1.service"} {
+		serviceIs(t, s, name, "no", "no")
+	}
+	serviceIs(t, s, "shard@2.service", "no", "yes")
+	serviceIs(t, s, "taken.service", "yes", "yes")
+
+	// A placement runs again although a crashed agent has left its drop-ins.
+	suspend()
+	declare(t, s, "moved.service", true, true)
+	if left := SuspendedUnits(); len(left) > 0 {
+		t.Errorf("still suspended: %q", left)
+	}
+}
+
+func testLeftovers(t *testing.T, s *Driver) {
+	pauseLeaves := func(name, want string) {
+		t.Helper()
+		err := s.Pause(name)
+		state, _ := s.Read(name)
+		if left := state[resource.FieldLeftover]; err != nil || !strings.Contains(left, want) || want == "" && left != "" {
+			t.Errorf("%s: %v, %v, want the leftover %q", name, state, err, want)
+		}
+	}
+	writeUnit(t, "k.service", "[Service]\nKillMode=none\nExecStart=/bin/sleep 1000"+installSection)
+	s.declared = []resource.Resource{{Service: &resource.Service{Name: "k.service"}, Exclusive: true}}
+	defer func() { s.declared = nil }()
+	declare(t, s, "k.service", true, true)
+	if err := s.Restart("k.service"); err == nil || !strings.Contains(err.Error(), "must not run twice") {
+		t.Errorf("a restart beside the previous run: %v", err)
+	}
+	pauseLeaves("k.service", "systemctl kill k.service")
+	hosttest.Sh(t, "rm /etc/systemd/system/k.service")
+	pauseLeaves("k.service", "systemctl kill k.service")
+	hosttest.Sh(t, "systemctl kill k.service && while systemd-cgls -a | grep -A1 '.k[.]service' | grep -q sleep; do sleep 0.1; done")
+	pauseLeaves("k.service", "")
+
+	// The job of a timer stops with it, unless it is enabled itself.
+	writeUnit(t, "j.service", "[Service]\nExecStart=/bin/sleep 1000"+installSection)
+	writeUnit(t, "j.timer", "[Timer]\nOnActiveSec=1h")
+	hosttest.Sh(t, "systemctl daemon-reload && systemctl enable --now j.service && systemctl start j.timer")
+	pauseLeaves("j.timer", "systemctl stop j.service")
+	hosttest.Sh(t, "systemctl disable j.service")
+	pauseLeaves("j.timer", "")
+
+	writeUnit(t, "c@.service", "[Service]\nExecStart=/bin/sh -c 'touch /run/accepted; exec sleep 1000'")
+	writeUnit(t, "c.socket", "[Socket]\nAccept=yes\nListenStream=127.0.0.1:7004"+installSection)
+	declare(t, s, "c.socket", true, true)
+	hosttest.Sh(t, "bash -c ': </dev/tcp/127.0.0.1/7004'; timeout 60 sh -c 'until [ -e /run/accepted ]; do sleep 0.1; done'")
+	pauseLeaves("c.socket", "")
+	hosttest.Sh(t, "! systemctl --state=active list-units 'c@*' | grep c@")
+}
+
 func TestFindProcess(t *testing.T) {
 	roots := []string{t.TempDir(), t.TempDir()}
 	for group, list := range map[string]string{"empty": "", "nested": "", "nested/a": "7\n8\n", "nested/b": ""} {
