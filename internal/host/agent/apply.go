@@ -162,11 +162,12 @@ type applier struct {
 	markNotes map[resource.Ref]string
 
 	// The remaining fields serve Jobs.
-	turn     turn
-	lane     *lane // the drivers of the steps that are not jobs; nil without Workers
-	declared map[resource.Ref]*resource.Resource
-	newParts []*part // the placements that this apply is the first to start
-	finished map[stepID]resource.Line
+	turn             turn
+	lane             *lane // the drivers of the steps that are not jobs; nil without Workers
+	declared         map[resource.Ref]*resource.Resource
+	newParts         []*part // the placements that this apply is the first to start
+	finished         map[stepID]resource.Line
+	hasMarkedUpdates bool // markUpdatedPackages has run
 	// removals holds the lines of the released resources, which later turns no longer find in the ledger.
 	removals []resource.Line
 }
@@ -186,9 +187,10 @@ func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
 	}
 	err := a.beginTurn(m, ledger)
 	a.report.Started = cmp.Or(a.report.Started, a.machine.Now())
-	a.report.Lines, a.workloadCount = slices.Clone(a.removals), 0
-	if err == nil {
+	for mayProgress := true; err == nil && mayProgress; {
+		a.beginRound()
 		err = a.applyAll()
+		mayProgress = a.turn.hasEndedJob && a.report.InProgress() // a step may have waited for that job
 	}
 	w.Jobs.end(a, err)
 	syncErr := a.endTurn() // also after a failure, to keep the record of what was done

@@ -274,7 +274,9 @@ func (a *applier) step(s stage, ref resource.Ref, do func() (resource.Line, erro
 	if obstacle != "" && isFailedOrUnknown(line.Outcome) {
 		// The step has run ahead of its turn, which may be why it failed. It will be repeated.
 		delete(a.failures, ref)
-		return a.await(id, line.Reason+"; "+obstacle), nil
+		waiting := a.await(id, obstacle)
+		waiting.AddReason(line.Reason)
+		return waiting, nil
 	}
 	a.finished[id] = line
 	if s.hasLine() {
@@ -353,6 +355,7 @@ func (a *applier) resume(job *job) (resource.Line, error) {
 		return resource.Line{}, nil
 	}
 	delete(a.Jobs.running, job.ref)
+	a.turn.hasEndedJob = true
 	a.inherit(job.owner, job.ref)
 	return job.lane.line, errors.Join(job.lane.err, job.lane.close())
 }
@@ -372,6 +375,7 @@ func (a *applier) reap(job *job) (hasEnded bool, err error) {
 		return false, nil
 	}
 	delete(a.Jobs.running, job.ref)
+	a.turn.hasEndedJob = true
 	if err := errors.Join(job.lane.close(), a.lane.close()); err != nil {
 		return false, err
 	}
@@ -412,7 +416,7 @@ func (a *applier) beginTurn(m Resources, ledger Ledger) error {
 	} else if reader, ok := m.(DeclarationReader); ok {
 		reader.Expect(a.Declaration, a.Names)
 	}
-	a.turn = turn{number: a.turn.number + 1, deadline: a.machine.Now().Add(turnPatience)}
+	a.turn = turn{deadline: a.machine.Now().Add(turnPatience)}
 	if a.Jobs == nil {
 		return nil
 	}
@@ -428,6 +432,12 @@ func (a *applier) beginTurn(m Resources, ledger Ledger) error {
 		}
 	}
 	return nil
+}
+
+// beginRound prepares to go through the steps of the apply once more.
+func (a *applier) beginRound() {
+	a.turn = turn{deadline: a.turn.deadline, lastParts: a.turn.lastParts}
+	a.report.Lines, a.workloadCount = slices.Clone(a.removals), 0
 }
 
 // endTurn makes the turn's changes and their records durable, and releases its drivers.

@@ -26,10 +26,11 @@ var unknownParts = []*part{{}}
 
 // A turn holds the state of one turn of an apply.
 type turn struct {
-	number    int       // counts from 1
 	deadline  time.Time // for the current step; see deadlineFor
 	lastParts []*part   // of the previous step's resource
 
+	// The remaining fields start anew with each round through the steps.
+	hasEndedJob bool
 	// inProgress has the line of each resource with a step that has not finished.
 	inProgress map[resource.Ref]resource.Line
 	// obstacles lists those of them that other steps may have to wait for.
@@ -262,7 +263,7 @@ func (a *applier) noteInProgress(ref resource.Ref, reason string, jobSince *time
 	switch {
 	case !hasResult || !reflect.DeepEqual(last.goal, a.goalOf(ref)):
 	case isAsDeclared(last.line.Outcome):
-		if !a.mayNeedReaction(ref) {
+		if a.declared[ref] != nil && !a.mayNeedReaction(ref) {
 			line.Outcome = resource.OutcomeOK
 		}
 	case last.generation == a.Declaration.Generation && !last.line.Crashed:
@@ -281,7 +282,7 @@ func (a *applier) noteInProgress(ref resource.Ref, reason string, jobSince *time
 // mayNeedReaction reports whether ref is a workload that this apply may still have to restart or reload.
 func (a *applier) mayNeedReaction(ref resource.Ref) bool {
 	r := a.declared[ref]
-	if r == nil || !r.KeepsRunning() {
+	if !r.KeepsRunning() {
 		return false
 	}
 	o, _ := a.ledger.Get(ref)

@@ -46,9 +46,10 @@ func (b PatchBaseline) Check(r resource.Report) error {
 // markUpdatedPackages finds the declared packages that a patch has updated, and schedules a restart or
 // reload of each workload that is declared to restart or reload when one of those packages changes.
 func (a *applier) markUpdatedPackages() error {
-	if a.AfterPatch == nil || a.turn.number > 1 {
+	if a.AfterPatch == nil || a.hasMarkedUpdates {
 		return nil
 	}
+	a.hasMarkedUpdates = true // a later turn would repeat the restarts
 	for i := range a.Declaration.Resources {
 		ref := a.Declaration.Resources[i].Ref()
 		before, known := a.AfterPatch.Versions[ref]

@@ -10,6 +10,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/host/agent"
 	"muster.internal/internal/sys/ctxtime"
 	"muster.internal/internal/testbed"
 )
@@ -34,7 +35,7 @@ func TestRunner(t *testing.T) {
 		r := NewRunner(t.Context(), bubbleClock{}, func(i api.PatchInstruction, _ *resource.Declaration) api.PatchResult {
 			runs <- i
 			return api.PatchResult{}
-		}, func(string) {})
+		}, func() {}, func(string) {})
 		down := planeFunc(func(api.PatchResult) error { return errors.New("down") })
 		up := planeFunc(func(r api.PatchResult) error { results <- r; return nil })
 
@@ -58,35 +59,50 @@ func TestRunner(t *testing.T) {
 	})
 }
 
-func TestResultOfInstallationWaitsForApply(t *testing.T) {
+func TestInstallationAndAppliesTakeTurns(t *testing.T) {
 	testbed.Synctest(t, func(t *testing.T) {
-		results := make(chan api.PatchResult, 10)
+		results := make(chan api.PatchResult, 1)
 		plane := planeFunc(func(r api.PatchResult) error { results <- r; return nil })
+		began, mayEnd := make(chan bool, 1), make(chan bool)
 		var r *Runner
 		r = NewRunner(t.Context(), bubbleClock{}, func(api.PatchInstruction, *resource.Declaration) api.PatchResult {
-			report, err := r.AwaitApply(func() {})
+			began <- true
+			<-mayEnd
+			report, err := r.AwaitApply()
 			if err != nil {
 				return api.PatchResult{Error: err.Error()}
 			}
 			return api.PatchResult{Updates: len(report.Lines)}
-		}, func(string) {})
+		}, func() {}, func(string) {})
+		turn := func(trigger string, lines ...resource.Line) (isHeld bool) {
+			d := new(resource.Declaration)
+			r.BeginApply(d, trigger)(resource.Report{Lines: lines}, nil)
+			synctest.Wait()
+			return d.IsPatching
+		}
+		job := func(ref resource.Ref) resource.Line {
+			return resource.Line{Ref: ref, Outcome: resource.OutcomeUnknown, InProgress: true, JobSince: new(time.Now())}
+		}
 
+		turn("declaration", job("package:a"), job("file:/stuck"))
 		r.Start(api.LinkResponse{Patch: &api.PatchInstruction{ID: "r/1", Stage: api.PatchInstall}}, plane)
-		if got := <-results; !strings.Contains(got.Error, "began no apply") {
-			t.Errorf("without an apply: %+v", got)
+		if synctest.Wait(); len(began) > 0 {
+			t.Fatal("the installation began beside a package's job, want it to wait")
+		}
+		if isHeld := turn(agent.TriggerJob, job("file:/stuck")); !isHeld || len(began) == 0 {
+			t.Fatalf("the turn was held: %v; %d installations began; want true and 1", isHeld, len(began))
 		}
 
+		mayEnd <- true
 		synctest.Wait()
-		r.Start(api.LinkResponse{Patch: &api.PatchInstruction{ID: "r/2", Stage: api.PatchInstall}}, plane)
-		synctest.Wait()
-		end := r.BeginApply(nil)
-		time.Sleep(applyWait / 2)
+		turn(agent.TriggerJob, job("file:/stuck"))
+		turn(agent.TriggerPatch, job("file:/stuck"), job("service:a.service"))
 		if len(results) > 0 {
-			t.Fatal("the result was sent during the apply")
+			t.Fatal("the result was sent before the apply had finished")
 		}
-		end(resource.Report{Lines: make([]resource.Line, 3)}, nil)
-		if got := <-results; got.Error != "" || got.Updates != 3 {
-			t.Errorf("%+v", got)
+		turn(agent.TriggerJob, job("file:/stuck"), resource.Line{Ref: "service:a.service", Outcome: resource.OutcomeFailed})
+		if got := <-results; got.Error != "" || got.Updates != 2 {
+			t.Errorf("the result is %+v, want the two lines of the last turn", got)
 		}
 	})
 }
@@ -105,7 +121,7 @@ func TestOnlyADownloadGivesWayToAnotherRollout(t *testing.T) {
 				contexts <- r.Abandoned()
 				<-t.Context().Done()
 				return api.PatchResult{}
-			}, func(string) {})
+			}, func() {}, func(string) {})
 
 			r.Start(api.LinkResponse{Patch: &api.PatchInstruction{ID: "1", Rollout: "first", Stage: c.stage}}, plane)
 			abandoned := <-contexts

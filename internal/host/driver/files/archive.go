@@ -2,6 +2,7 @@ package files
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -238,7 +239,7 @@ func (p *Driver) PutArchive(a *resource.Archive, adopt bool, current resource.St
 		return fmt.Errorf("cannot move the existing directory aside, because %s is in the way; remove one of them",
 			d.sibling(d.original))
 	}
-	if err = d.prepare(a, access); err == nil {
+	if err = d.prepare(p.ctx, a, access); err == nil {
 		err = safepath.WrapErrno("replace", a.Path, d.exchange(current != nil || isVacated))
 	}
 	finishErr := d.finish() // after a failure, this deletes what was unpacked
@@ -249,7 +250,7 @@ func (d *archiveDir) sibling(name string) string { return path.Join(path.Dir(d.f
 
 // prepare downloads an archive, unpacks it into the directory d.temp, and lists its files in the
 // manifest d.next.
-func (d *archiveDir) prepare(a *resource.Archive, access safepath.Permissions) error {
+func (d *archiveDir) prepare(ctx context.Context, a *resource.Archive, access safepath.Permissions) error {
 	// Download to a file on the destination's disk. Unlink that file at once, so that a crash leaves
 	// nothing behind.
 	fd, err := unix.Openat(d.parent, d.temp, unix.O_RDWR|unix.O_CREAT|unix.O_EXCL|unix.O_CLOEXEC, 0o600)
@@ -262,7 +263,7 @@ func (d *archiveDir) prepare(a *resource.Archive, access safepath.Permissions) e
 		return safepath.WrapErrno("remove", file.Name(), err)
 	}
 	header := manifestHeader{Hash: resource.ChecksumHash(a.SHA256), Strip: a.StripComponents}
-	if err := download.Verified(p.ctx, file, a.URL, header.Hash, download.DefaultLimits); err != nil {
+	if err := download.Verified(ctx, file, a.URL, header.Hash, download.DefaultLimits); err != nil {
 		return err
 	}
 	size, err := file.Seek(0, io.SeekCurrent)

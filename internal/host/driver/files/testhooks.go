@@ -15,7 +15,7 @@ func (p *Driver) InterruptUpgradeForTest(a *resource.Archive, lastStep int) erro
 	}
 	defer d.close()
 	steps := []func() error{
-		func() error { return d.prepare(a, safepath.Permissions{Mode: 0o755}) },
+		func() error { return d.prepare(p.ctx, a, safepath.Permissions{Mode: 0o755}) },
 		func() error { return d.exchange(true) },
 		func() error { return d.moveAside(d.temp) },
 		func() error { return d.removeUnpacked(d.old) },
