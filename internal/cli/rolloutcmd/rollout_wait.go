@@ -226,9 +226,14 @@ func currentSteps(d api.RolloutDetail) (steps []string) {
 		}
 	}
 	for _, p := range d.Placements {
-		if isBeingUpdated(p) {
-			steps = append(steps, fmt.Sprintf("%s is %s", p.Name, p.Progress))
+		if !isBeingUpdated(p) {
+			continue
 		}
+		step := fmt.Sprintf("%s is %s", p.Name, p.Progress)
+		if p.Reason != "" {
+			step += " (" + p.Reason + ")"
+		}
+		steps = append(steps, step)
 	}
 	return steps
 }

@@ -299,6 +299,16 @@ func inProgressCard(s api.FleetStatus) card {
 		}
 		c.Body = append(c.Body, t)
 	}
+	if len(s.Jobs) > 0 {
+		t := newTable(empty{}, "Machine", "Resource", "Job")
+		for _, j := range s.Jobs {
+			t.add(j.Machine+"/"+string(j.Ref), link(j.Name, href("/machines", j.Machine)), text(string(j.Ref)), text(j.Text))
+		}
+		if s.JobTotal > len(s.Jobs) {
+			t.Summary = fmt.Sprintf("%d of %d jobs", len(s.Jobs), s.JobTotal)
+		}
+		c.Body = append(c.Body, t)
+	}
 	if len(s.Rollouts) > 0 {
 		c.Body = append(c.Body, rolloutTable(s.Rollouts, empty{}))
 	}

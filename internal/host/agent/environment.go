@@ -44,7 +44,8 @@ type Store interface {
 
 // An Applier changes the machine's resources.
 type Applier interface {
-	// Apply makes the machine match d.
+	// Apply makes the machine match d. If the report is still in progress, TakeTrigger later returns
+	// TriggerJob, with which the caller continues the apply.
 	Apply(d *resource.Declaration, trigger string) (resource.Report, error)
 	// WouldChange returns false if the machine is known to match d. It changes nothing.
 	WouldChange(d *resource.Declaration) bool
