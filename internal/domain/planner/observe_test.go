@@ -195,6 +195,17 @@ func TestObserveHealth(t *testing.T) {
 			t.Errorf("%s: %+v", c.name, s.Placements)
 		}
 	}
+
+	// The process that answers while a job is running may be that of the previous version.
+	job := resource.Line{Ref: "file:/etc/web", Outcome: resource.OutcomeUnknown, InProgress: true, Reason: "downloading"}
+	s := new(planner.ObserveCache).Observe(r, "n", planner.Observed{
+		Report: &resource.Report{Generation: 1, Lines: []resource.Line{job}},
+		Health: []api.PlacementHealth{{ID: "1", Generation: 1, Healthy: true, CaughtUp: true}},
+	})
+	want := planner.SeenPlacement{ID: "1", Healthy: true, CaughtUp: true, Outdated: true, InProgress: "file:/etc/web: downloading"}
+	if got := s.Placements[0]; got != want {
+		t.Errorf("during a job, the placement is %+v, want %+v", got, want)
+	}
 }
 
 // A placement in a live move is observed by the resources of every phase of the move.

@@ -257,6 +257,12 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{Unreleased: "file:/a b"} },
 			"apply_failed|node n1|m001-id|node web01: its agent cannot confirm that file:/a b is removed or stopped; repair the cause, " +
 				"which muster machine config report shows, or give it up|muster machine config resolve web01 'file:/a b' forget"},
+		{func(f *Fleet, _ *Records) {
+			f.Health.Nodes["n1"] = api.NodeStatus{Jobs: []api.Job{
+				{Ref: "file:/old", Text: "downloading", Since: f.AsOf.Add(-time.Minute)},
+				{Ref: "file:/new", Text: "downloading", Since: f.AsOf.Add(-time.Second)},
+			}}
+		}, "job_slow|node n1|m001-id|node web01: file:/old: downloading|muster machine config report web01"},
 		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{Withheld: "user:ops"} },
 			"access_withheld|node n1|m001-id|node web01: its declaration gives user:ops access that a later change revoked, so the agent withholds it; declare a new version, with or without that access|muster machine config report web01"},
 		{func(f *Fleet, _ *Records) {
