@@ -19,7 +19,7 @@ func Restarts(before, after *Declaration, counts func(Ref) bool) (restarted []Re
 	}
 	isRemoved := func(ref Ref) bool {
 		_, declared := newGraph.index[ref]
-		return !declared && counts(ref)
+		return !declared && hasChanged(ref)
 	}
 	for _, r := range newGraph.Sorted() {
 		ref := r.Ref()

@@ -74,6 +74,25 @@ func (p *plan) withRestartedNeighbors(n *node, at int, next *module.Module, secr
 	return indexes
 }
 
+// adoptSecrets gives placement r the desired revision without a restart, if only the set of secrets that
+// restart it differs, because a neighbor has come or gone, or musterd was upgraded. A verified placement
+// already has the newest version of every other secret that it uses. It reports whether it changed r.
+func (p *plan) adoptSecrets(mod *moduleState, r placementRef) bool {
+	n, pl := p.resolve(r)
+	if mod.isUpdated(pl) || pl.Unverified != nil {
+		return false
+	}
+	for name, version := range mod.target.Secrets {
+		if current, isPinned := pl.Secrets[name]; isPinned && current != version {
+			return false
+		}
+	}
+	p.reportDone(n.subjectOf(pl), inputsRecorded, pl.Name, n.title())
+	n.editPlacement(r.at).Secrets = mod.target.Secrets
+	n.bumpGeneration()
+	return true
+}
+
 // restartedByChange returns the IDs of the placements on a node in which the agent would restart a
 // workload because of the change, by the end of the simulation.
 func (c *change) restartedByChange(nodeID string) map[string]bool {
@@ -105,7 +124,13 @@ func (c *change) restartedByChange(nodeID string) map[string]bool {
 	}
 	restarted := resource.Restarts(&before, &after, func(ref resource.Ref) bool { return counts[ref] })
 	for _, part := range after.Parts {
-		ids[part.ID] = slices.ContainsFunc(part.Resources, func(ref resource.Ref) bool { return slices.Contains(restarted, ref) })
+		// One workload that takes the place of another interrupts the placement as a restart does.
+		was, is := before.WorkloadOf(part.ID), after.WorkloadOf(part.ID)
+		isOnlyIn := func(a, b []resource.Ref) bool {
+			return slices.ContainsFunc(a, func(ref resource.Ref) bool { return counts[ref] && !slices.Contains(b, ref) })
+		}
+		isReplaced := isOnlyIn(was, is) && isOnlyIn(is, was)
+		ids[part.ID] = isReplaced || slices.ContainsFunc(is, func(ref resource.Ref) bool { return slices.Contains(restarted, ref) })
 	}
 	return ids
 }

@@ -60,7 +60,7 @@ func TestOwnResourcesInPreviews(t *testing.T) {
 	f := ownDiskFleet(t)
 	f.node("n1").Seen.Disks[0].InUse, f.node("n1").Seen.CurrentGeneration = true, 5
 	got := describePreview(t, f, planner.WhatIf{Event: "expunge", Disks: []string{"n1d1"}})
-	want := []string{lost + "; muster knows of no other copy", "n1: removes disk:/srv/d", "n1: stops its own service:db.service"}
+	want := []string{lost + "; muster knows of no other copy", "n1: removes disk:/srv/d", "n1: stops" + both}
 	if !slices.Equal(got, want) {
 		t.Errorf("expunging the disk: got %q, want %q", got, want)
 	}

@@ -28,7 +28,11 @@ func (p *plan) sameWorkload(old, m *module.Module) bool {
 func (p *plan) adoptVersion(mod *moduleState) (adopted bool) {
 	for _, r := range mod.placements {
 		n, pl := p.resolve(r)
-		if pl.Version == mod.target.Version || !pl.InDeclaration() || n.mustKeepModule(mod.name) {
+		if !pl.InDeclaration() || n.mustKeepModule(mod.name) {
+			continue
+		}
+		if pl.Version == mod.target.Version {
+			adopted = p.adoptSecrets(mod, r) || adopted
 			continue
 		}
 		old := p.versionOf(pl)
