@@ -17,6 +17,21 @@ func (m *Module) RestartInputs(neighbors ...resource.Resource) (variables, secre
 	return m.triggerInputs(neighbors, true)
 }
 
+// NamesSecretAsTrigger reports whether a file that uses the secret is listed in a restart_on or reload_on
+// of m. If not, the secret can restart a placement only through an implied dependency.
+func (m *Module) NamesSecretAsTrigger(secret string) bool {
+	all := slices.Concat(m.ResourceLists()...)
+	filled := m.fillSample(all)
+	for i := range all {
+		user := Module{Resources: all[i : i+1]}
+		isListed := func(r resource.Resource) bool { return slices.Contains(r.Triggers(), filled[i].Ref()) }
+		if slices.Contains(user.Secrets(), secret) && slices.ContainsFunc(filled, isListed) {
+			return true
+		}
+	}
+	return false
+}
+
 // NeighborInputs is like RestartInputs, but returns only what restarts a placement of the other module.
 func (m *Module) NeighborInputs(other *Module) (variables, secrets []string) {
 	return m.triggerInputs(other.SampleWorkloads(), false)

@@ -75,16 +75,21 @@ func (p *plan) withRestartedNeighbors(n *node, at int, next *module.Module, secr
 }
 
 // adoptSecrets gives placement r the desired revision without a restart, if only the set of secrets that
-// restart it differs, because a neighbor has come or gone, or musterd was upgraded. A verified placement
+// restart it differs, because a neighbor has come or gone, or musterd was upgraded. A working placement
 // already has the newest version of every other secret that it uses. It reports whether it changed r.
 func (p *plan) adoptSecrets(mod *moduleState, r placementRef) bool {
 	n, pl := p.resolve(r)
-	if mod.isUpdated(pl) || pl.Unverified != nil {
+	isWorking := pl.Unverified == nil && n.isServing(r.at) && !n.isDoubtful(r.at)
+	if mod.isUpdated(pl) || !isWorking {
 		return false
 	}
 	for name, version := range mod.target.Secrets {
-		if current, isPinned := pl.Secrets[name]; isPinned && current != version {
+		current, isPinned := pl.Secrets[name]
+		if isPinned && current != version {
 			return false
+		}
+		if !isPinned && mod.desired.NamesSecretAsTrigger(name) {
+			return false // it has always restarted the placement, so it must have been set just now
 		}
 	}
 	p.reportDone(n.subjectOf(pl), inputsRecorded, pl.Name, n.title())
