@@ -45,6 +45,11 @@ func (m toollessMachine) Create(r *resource.Resource, _ string) error {
 	}
 	return errNoTool
 }
+
+func (m toollessMachine) ChangePackages(batch, _ []*resource.Resource) error {
+	return m.Create(batch[0], "")
+}
+
 func (toollessMachine) Run(*resource.Action) error { return errNoTool }
 func (toollessMachine) Remove(resource.Ref) error  { return errNoTool }
 func (toollessMachine) Stop(resource.Ref) error    { return errNoTool }

@@ -42,26 +42,32 @@ func (l commandLog) count(pattern string) int {
 func TestAptBatchIsOneTransaction(t *testing.T) {
 	root, environment := packagetest.NewAptRoot(t)
 	packagetest.OfferDebs(t, root, "Package: app\nVersion: 1\nDepends: lib1, lib2", "Package: lib1\nVersion: 1", "Package: lib2\nVersion: 1",
-		"Package: old\nVersion: 1", "Package: old\nVersion: 2", "Package: gone\nVersion: 1", "Package: a\nVersion: 1", "Package: b\nVersion: 1")
+		"Package: old\nVersion: 1", "Package: old\nVersion: 2", "Package: gone\nVersion: 1",
+		"Package: new\nVersion: 1:1", "Package: new\nVersion: 1:2", "Package: a\nVersion: 1", "Package: b\nVersion: 1")
 	h := newPackageHost(t, "apt", root, environment)
 	packagetest.MustInstall(t, h.packages, "app", "")
 	packagetest.MustInstall(t, h.packages, "old", "1")
 	packagetest.MustInstall(t, h.packages, "gone", "")
+	packagetest.MustInstall(t, h.packages, "new", "")
 	commands := logCommands(t, "apt-get", "apt-mark")
 
 	const marked = "ok: marked as manually installed"
 	h.Apply(`{package: {name: a}}, {package: {name: lib1}}, {package: {name: old, version: ">=2"}, adopt: true, resolve: take},
-		{package: {name: gone}, `+hosttest.TakeAbsent+`}, {package: {name: lib2}}, {package: {name: b, version: "1"}}`,
-		"changed created", marked, "changed updated", "changed deleted", marked, "changed created")
-	h.expectPackages("a=1 app=1 b=1 lib1=1 lib2=1 old=2")
+		{package: {name: gone}, `+hosttest.TakeAbsent+`}, {package: {name: lib2}}, {package: {name: "b:amd64", version: "1"}},
+		{package: {name: new, version: "1:1"}, adopt: true, resolve: take}`,
+		"changed created", marked, "changed updated", "changed deleted", marked, "changed created", "changed updated")
+	h.expectPackages("a=1 app=1 b=1 lib1=1 lib2=1 new=1:1 old=2")
 	const restored = "automatically installed again"
-	h.Apply("", "forgotten", restored, restored, "forgotten", "forgotten")
-	for pattern, want := range map[string]int{"apt-get ": 2, " --simulate": 1, "apt-mark manual": 1, "apt-mark auto": 1} {
+	h.Apply("", "forgotten", "forgotten", restored, restored, "forgotten", "forgotten")
+	for pattern, want := range map[string]int{"apt-get ": 2, " --print-uris": 1, "apt-mark manual": 1, "apt-mark auto": 1} {
 		if got := commands.count(pattern); got != want {
 			t.Errorf("got %d commands with %q, want %d", got, pattern, want)
 		}
 	}
 }
+
+// breakUnpack is a command that keeps dpkg from unpacking the package "bad", by giving its file to another package.
+const breakUnpack = "echo /etc/bad.conf >var/lib/dpkg/info/dpkg.list"
 
 func TestAptBatchSurvivesEachFault(t *testing.T) {
 	t.Parallel()
@@ -76,19 +82,37 @@ func TestAptBatchSurvivesEachFault(t *testing.T) {
 		"virtual package":    {control: "Package: real\nVersion: 1\nProvides: bad", want: "declare a real package instead: real"},
 		"missing dependency": {control: "Package: bad\nVersion: 1\nDepends: nothing", want: "Depends: nothing"},
 		"conflict":           {control: "Package: bad\nVersion: 1\nConflicts: a", want: "that would remove a, which is declared too"},
+		"removes another":    {control: "Package: bad\nVersion: 1\nConflicts: bystander", want: "that would remove bystander"},
 		"failing script":     {control: "Package: bad\nVersion: 1\n#!/bin/sh\necho no licence; exit 9", want: "no licence"},
 		"failing download":   {control: "Package: bad\nVersion: 1", prepare: "rm repo/0-*.deb", want: "Failed to fetch"},
-		"failing unpack":     {control: "Package: bad\nVersion: 1", prepare: "mkdir -p etc/bad.conf.dpkg-new/x var/lib/dpkg/info/bad.list-new", want: "bad"},
+		"failing unpack":     {control: "Package: bad\nVersion: 1", prepare: breakUnpack, want: "error processing archive"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h := newAptHost(t, c.control, "Package: a\nVersion: 1", "Package: b\nVersion: 1", "Package: c\nVersion: 1", "Package: d\nVersion: 1")
+			h := newAptHost(t, c.control, "Package: a\nVersion: 1", "Package: b\nVersion: 1", "Package: c\nVersion: 1", "Package: d\nVersion: 1",
+				"Package: bystander\nVersion: 1")
+			packagetest.MustInstall(t, h.packages, "bystander", "")
 			hosttest.Sh(t, "cd "+h.packageRoot+"; "+c.prepare)
 			batch := `{package: {name: a}}, {package: {name: bad` + c.declared + `}}, {package: {name: b}}, {package: {name: c}}`
 			h.Apply(batch, "changed created", c.want, "changed created", "changed created")
 			h.Apply(batch+`, {directory: {path: `+h.packageRoot+`/new}}, {package: {name: d}}`, "ok", c.want, "ok", "ok", "changed", "changed created")
-			h.expectPackages("a=1 b=1 c=1 d=1")
+			h.expectPackages("a=1 b=1 bystander=1 c=1 d=1")
 		})
 	}
+}
+
+func TestAptBatchSurvivesADependencyThatCannotBeUnpacked(t *testing.T) {
+	h := newAptHost(t, "Package: bad\nVersion: 1", "Package: user\nVersion: 1\nDepends: bad", "Package: other\nVersion: 1")
+	hosttest.Sh(t, "cd "+h.packageRoot+"; "+breakUnpack)
+	h.Apply(`{package: {name: bad}}, {package: {name: user}}, {package: {name: other}}`,
+		"failed: cannot install bad", "failed: cannot install user", "changed created")
+	h.expectPackages("other=1")
+}
+
+func TestAptBatchCompletesAnInterruptedRun(t *testing.T) {
+	h := newAptHost(t, "Package: a\nVersion: 1", "Package: b\nVersion: 1", "Package: c\nVersion: 1")
+	hosttest.Sh(t, "cd "+h.packageRoot+"; dpkg --root=$PWD --log=/dev/null --unpack repo/[01]-*.deb")
+	h.Apply(`{package: {name: a}}, {package: {name: b}}, {package: {name: c}}`, "changed created", "changed created", "changed created")
+	h.expectPackages("a=1 b=1 c=1")
 }
 
 func TestAptBatchKeepsEachPackagesRecommendations(t *testing.T) {

@@ -17,7 +17,8 @@ func TestDriversCoverEveryKind(t *testing.T) {
 			continue
 		}
 		d := drivers[kind]
-		if d.read == nil || d.put == nil {
+		canPut := d.put != nil || kind == resource.KindPackage // ChangePackages changes those
+		if d.read == nil || !canPut {
 			t.Errorf("%s has no read or put", kind)
 		}
 		supported := map[resource.Removal]bool{
