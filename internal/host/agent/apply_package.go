@@ -140,7 +140,10 @@ func (a *applier) packageDiffers(r *resource.Resource) bool {
 		return true
 	}
 	current, err := a.machine.Read(r.Ref())
-	return err != nil || !current.Satisfies(want)
+	if err != nil {
+		return true
+	}
+	return !current.Satisfies(want)
 }
 
 // addToBatch durably records a change in the ledger, with the restarts and reloads that it makes
@@ -172,10 +175,13 @@ func (a *applier) finishPackage(c packageChange, batchErr error) error {
 	cause := causeOf(ref, batchErr)
 	if c.isOptional {
 		after, err := a.machine.Read(ref)
-		if err == nil && maps.Equal(after, c.current) {
+		if err != nil {
+			return nil
+		}
+		if maps.Equal(after, c.current) {
 			return noteUnchanged()
 		}
-		if err != nil || !after.Satisfies(c.want) {
+		if !after.Satisfies(c.want) {
 			return nil
 		}
 		cause = nil
