@@ -12,7 +12,7 @@ import (
 )
 
 // This file decides when the monitor requests an apply. The rule is that a reading differs from what
-// the last apply left behind. What the apply could not repair is retried by node.scheduleRetry instead.
+// the last apply left behind. What a new declaration could not start is retried by node.scheduleRetry instead.
 
 const (
 	// firstRepairDelay is the least time between two applies for the same workload. It doubles with each
@@ -92,7 +92,7 @@ type subject struct {
 	// that, it is notRead until the next reading supplies it.
 	expected   condition
 	isDeclared bool          // expected is also what the declaration asks for
-	hadCrashed bool          // the last apply reported a crash
+	hadCrashed bool          // the last apply reported a crash, or could not repair one
 	trialEnd   time.Duration // when the confirm period of the subject's part ends
 
 	last      condition
@@ -134,10 +134,11 @@ func (w *Watcher) Applied(d *resource.Declaration, r resource.Report, facts Fact
 		ref := declared.Ref()
 		s := cmp.Or(w.subjects[ref], &subject{restarts: -1})
 		if d.Generation != w.generation {
-			s.pace = pace{} // the new declaration may have removed the cause
+			s.pace, s.isDeclared = pace{}, false // the new declaration may have removed the cause
 		}
 		s.expect(declared, lines[ref])
-		if s.hadCrashed {
+		wasSeenDead := s.last == isDown || s.last == isChanging
+		if s.hadCrashed && !wasSeenDead {
 			w.deaths[ref] = Death{At: now.Up, Reason: lines[ref].Reason}
 		}
 		subjects[ref] = s
@@ -183,8 +184,11 @@ func isWatched(r *resource.Resource) bool {
 // expect sets the condition that the subject should keep, from its declaration and its line in an apply's report.
 func (s *subject) expect(r *resource.Resource, line resource.Line) {
 	wasStartedAgain := line.Crashed && line.Action == resource.LineStarted
-	s.isDeclared = isAsDeclared(line.Outcome) || wasStartedAgain
-	s.hadCrashed, s.crashes = line.Crashed, 0
+	// A repair can fail because the workload was killed again while it started, so repairs continue with their backoff.
+	triedToStart := r.KeepsRunning() && !line.Crashed && len(line.Differences) > 0
+	repairFailed := s.isDeclared && triedToStart && line.Outcome == resource.OutcomeFailed
+	s.isDeclared = isAsDeclared(line.Outcome) || wasStartedAgain || repairFailed
+	s.hadCrashed, s.crashes = line.Crashed || repairFailed, 0
 	if line.Outcome != resource.OutcomeOK {
 		s.restarts = -1
 	}

@@ -107,3 +107,13 @@ func TestRepairsBackOff(t *testing.T) {
 		t.Error("the backoff did not start over after the service had run for 30 seconds")
 	}
 }
+
+func TestFailedRepairIsRepeated(t *testing.T) {
+	n := &watchedNode{declared: resource.Resource{Service: &resource.Service{Name: "a.service"}}}
+	n.apply(lineOK)
+	n.read(stateDead)
+	n.apply(resource.Line{Outcome: resource.OutcomeFailed, Differences: []resource.Difference{{Field: resource.FieldRunning}}})
+	if !n.read(stateDead) {
+		t.Error("no apply was requested for a service that was killed again while it started")
+	}
+}
