@@ -25,6 +25,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/statedir"
 	"muster.internal/internal/sys/diskspace"
+	"muster.internal/internal/sys/regularfile"
 )
 
 // backedUpFiles are the files of the state directory, besides the master key, that an archive
@@ -304,7 +305,8 @@ func (b *backupJob) writeState(w *backup.Writer, e *db.Export) error {
 		return err
 	}
 	for _, name := range backedUpFiles {
-		content, err := os.ReadFile(filepath.Join(b.cfg.Dir, name))
+		// The owner of the state directory must not get one of root's files through a link and a restore.
+		content, err := regularfile.Read(filepath.Join(b.cfg.Dir, name))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}

@@ -8,19 +8,20 @@ import (
 	"strings"
 
 	"muster.internal/internal/sys/flock"
+	"muster.internal/internal/sys/regularfile"
 )
 
 // takeLock locks the file at path. It fails if another process, or another Control in this process,
 // holds the lock. That error quotes lockedName, which names the directory or file that the lock
 // protects.
 func takeLock(path, lockedName string) (*flock.Lock, error) {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
+	f, err := regularfile.Open(path, os.O_CREATE|os.O_RDWR)
 	if err != nil {
 		return nil, err
 	}
 	l, err := flock.Take(f)
 	if errors.Is(err, flock.ErrHeld) {
-		pid, _ := os.ReadFile(path) // the PID is only informational
+		pid, _ := regularfile.Read(path) // the PID is only informational
 		return nil, fmt.Errorf("another musterd (process %.32s) is using %s; stop it first. "+
 			"To run several replicas, use a shared PostgreSQL store and a separate directory for each", strings.TrimSpace(string(pid)), lockedName)
 	} else if err != nil {

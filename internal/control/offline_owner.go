@@ -39,13 +39,19 @@ func keepOwner(dir string, write func() error) error {
 	return errors.Join(errs...)
 }
 
-// filesOfRoot returns the paths in dir that belong to root.
+// filesOfRoot returns the paths in dir that belong to root. It leaves out files with several hard links,
+// which the owner of dir could have made to any file of root.
 func filesOfRoot(dir *os.Root) map[string]bool {
 	found := map[string]bool{}
 	// Errors are ignored, because a running musterd may delete files meanwhile.
 	_ = fs.WalkDir(dir.FS(), ".", func(name string, _ fs.DirEntry, _ error) error {
 		info, err := dir.Lstat(name)
-		if err == nil && info.Sys().(*syscall.Stat_t).Uid == 0 {
+		if err != nil {
+			return nil
+		}
+		stat := info.Sys().(*syscall.Stat_t)
+		hasOneName := info.IsDir() || stat.Nlink == 1
+		if stat.Uid == 0 && hasOneName {
 			found[name] = true
 		}
 		return nil

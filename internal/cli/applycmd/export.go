@@ -16,6 +16,7 @@ import (
 	"muster.internal/internal/cli/manifest"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/proto/yamlfmt"
+	"muster.internal/internal/sys/atomicfile"
 )
 
 // Export returns the command "muster export".
@@ -118,7 +119,8 @@ func writeYAMLFile(path string, documents []any) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
-	return os.WriteFile(path, text.Bytes(), 0o600)
+	// Replacing the path follows no link that another account has put there.
+	return atomicfile.Replace(path, text.Bytes(), 0o600)
 }
 
 // writeExport writes files below dir. It refuses a directory that already has YAML or JSON files,

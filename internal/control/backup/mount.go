@@ -4,13 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 
 	"muster.internal/internal/sys/atomicfile"
+	"muster.internal/internal/sys/regularfile"
 )
 
 // mountsFile is the file in the state directory that lists the mount points of the file systems to which
@@ -54,8 +54,9 @@ func RecordMount(stateDir, dir string) error {
 	return atomicfile.Replace(filepath.Join(stateDir, mountsFile), []byte(text), 0o644)
 }
 
+// readMounts follows no link, because root runs backups and the state directory belongs to another user.
 func readMounts(stateDir string) ([]string, error) {
-	text, err := os.ReadFile(filepath.Join(stateDir, mountsFile))
+	text, err := regularfile.Read(filepath.Join(stateDir, mountsFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -16,6 +17,7 @@ import (
 
 	"muster.internal/internal/sys/atomicfile"
 	"muster.internal/internal/sys/diskspace"
+	"muster.internal/internal/sys/regularfile"
 )
 
 var (
@@ -24,6 +26,8 @@ var (
 	datedName = regexp.MustCompile(`^muster-\d{4}-\d\d-\d\d-\d{6}\.age$`)
 	// partialName matches the temporary file of an unfinished archive, and captures the archive's name.
 	partialName = regexp.MustCompile(`^\.(.+)\.partial-\w+$`)
+	// recordedHash matches what follows the name of an archive in its record.
+	recordedHash = regexp.MustCompile(`^([0-9a-f]{64}|` + incomplete + `)$`)
 )
 
 // incomplete is recorded in place of the SHA-256 hash of an archive that lacks blobs.
@@ -37,16 +41,23 @@ func recordsFile(dir, owner string) string {
 	return filepath.Join(dir, fmt.Sprintf(".muster-archives-%x", sum[:8]))
 }
 
-// readRecords returns the hashes in file, by the name of the archive.
+// readRecords returns the hashes in file, by the name of the archive. Others may control the directory
+// and are meant to get only encrypted archives, so readRecords returns nothing but well-formed records.
+// Anything but a regular file counts as empty, which means that no archive is deleted.
 func readRecords(file string) (map[string]string, error) {
-	text, err := os.ReadFile(file)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	hashes := map[string]string{}
+	text, err := regularfile.Read(file)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, regularfile.ErrNotRegular) {
+		return hashes, nil
+	}
+	if err != nil {
 		return nil, err
 	}
-	hashes := map[string]string{}
 	for line := range strings.Lines(string(text)) {
 		name, hash, _ := strings.Cut(strings.TrimSpace(line), " ")
-		hashes[name] = hash
+		if datedName.MatchString(name) && recordedHash.MatchString(hash) {
+			hashes[name] = hash
+		}
 	}
 	return hashes, nil
 }
@@ -54,11 +65,16 @@ func readRecords(file string) (map[string]string, error) {
 // addRecord adds a line to file. It replaces the file instead of appending to it, because the file may
 // belong to another user and so not be writable.
 func addRecord(file, name, hash string) error {
-	text, err := os.ReadFile(file)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	hashes, err := readRecords(file)
+	if err != nil {
 		return err
 	}
-	return atomicfile.Replace(file, fmt.Appendf(text, "%s %s\n", name, hash), 0o644)
+	hashes[name] = hash
+	var text []byte
+	for _, archive := range slices.Sorted(maps.Keys(hashes)) {
+		text = fmt.Appendf(text, "%s %s\n", archive, hashes[archive])
+	}
+	return atomicfile.Replace(file, text, 0o644)
 }
 
 // Prune frees space before a backup archive is written to the path file. It deletes the temporary
@@ -101,7 +117,7 @@ func Prune(file, owner string, expiry time.Time) (deleted []string, err error) {
 
 // removeAbandoned deletes a partial file, unless a running backup has locked it.
 func removeAbandoned(path string) error {
-	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	f, err := regularfile.Open(path, os.O_WRONLY)
 	if err != nil {
 		return err
 	}
@@ -170,7 +186,7 @@ func findNewestGood(dir string, archives []fs.FileInfo, hashes map[string]string
 }
 
 func hashFile(path string) (string, error) {
-	f, err := os.Open(path)
+	f, err := regularfile.Open(path, os.O_RDONLY)
 	if err != nil {
 		return "", err
 	}

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/internal/sys/atomicfile"
 	"muster.internal/internal/sys/diskspace"
+	"muster.internal/internal/sys/regularfile"
 )
 
 // CopySQLite writes a consistent copy of the SQLite database at url to a file that only its owner can
@@ -32,7 +33,7 @@ func CopySQLite(ctx context.Context, url, to string) error {
 	}
 	// Create the file here, because SQLite would give it wider permissions. VACUUM INTO accepts an
 	// existing empty file, but does not sync it.
-	f, err := os.OpenFile(partial, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	f, err := regularfile.Open(partial, os.O_CREATE|os.O_TRUNC|os.O_WRONLY)
 	if err != nil {
 		return err
 	}

@@ -23,6 +23,7 @@ import (
 	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/proto/checkpoint"
 	"muster.internal/internal/sys/atomicfile"
+	"muster.internal/internal/sys/regularfile"
 )
 
 const (
@@ -253,7 +254,7 @@ func (l *localHistory) append(text []byte) (err error) {
 		}
 	}
 	if l.journal == nil {
-		if l.journal, err = os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600); err != nil {
+		if l.journal, err = regularfile.Open(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE); err != nil {
 			return err
 		}
 		if info, err := l.journal.Stat(); err == nil {

@@ -71,11 +71,23 @@ var filling = sync.OnceValue(func() []byte {
 // Refill writes the missing pieces.
 func (b Ballast) Refill() error {
 	for i := pieces - int(b.missing()/PieceBytes); i < pieces; i++ {
-		if err := os.WriteFile(b.piece(i), filling(), 0o600); err != nil {
+		if err := writePiece(b.piece(i)); err != nil {
 			return errors.Join(err, os.Remove(b.piece(i)))
 		}
 	}
 	return nil
+}
+
+// writePiece always creates a new file. Root runs commands in the state directory of another user, who
+// could have put a link at the path.
+func writePiece(path string) error {
+	_ = os.Remove(path) // if something stays at the path, creating the file fails
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(filling())
+	return errors.Join(err, f.Close())
 }
 
 // Release deletes as many pieces as it takes to have n bytes free. It returns no error: if too
