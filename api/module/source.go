@@ -74,6 +74,7 @@ func inlineSource(f *resource.File, read SourceReader) (size int, err error) {
 		return 0, fmt.Errorf("%q is not UTF-8 text", name)
 	}
 	f.Source, f.TemplateSource = "", ""
+	f.Empty = len(text) == 0
 	return len(text), nil
 }
 

@@ -96,6 +96,10 @@ func Fill(all []resource.Resource, value Value) ([]resource.Resource, error) {
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", all[i].Ref(), err)
 		}
+		if f := all[i].File; f != nil && f.Template != "" {
+			// A template whose variables all have empty values still declares the contents.
+			out[i].File.Empty = out[i].File.Template == ""
+		}
 		if s := out[i].Service; s != nil {
 			s.Name = resource.UnitName(s.Name)
 		}

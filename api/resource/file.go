@@ -12,13 +12,17 @@ import (
 // KindFile is the kind of a File.
 const KindFile Kind = "file"
 
-// A File is a regular file.
+// A File is a regular file. If none of its fields gives contents, the agent manages only the mode, owner
+// and group that it names, and creates an empty file if there is none.
 type File struct {
 	Path string `json:"path"`
 	// Content is written verbatim. Template is written with each {{ name }} replaced by
 	// a fact about the machine, or by one of the declaration's values.
 	Content  string `json:"content,omitempty"`
 	Template string `json:"template,omitempty"`
+	// Empty declares that the contents are empty, as opposed to not managed. In JSON it is "content": "".
+	// It has no effect if another field gives contents.
+	Empty bool `json:"-"`
 	// ContentBase64 is binary content, in standard base64.
 	ContentBase64 string `json:"content_base64,omitempty"`
 	// URL is where to download the content, which must have the checksum SHA256.
@@ -146,6 +150,9 @@ func (f *File) checkContent(report reportFunc) {
 }
 
 func (f *File) desiredState(names map[string]string) (State, error) {
+	if !f.HasContent() {
+		return f.stateWithoutContent(), nil
+	}
 	content := ChecksumHash(f.SHA256)
 	if f.URL == "" {
 		text, err := f.Text(names)

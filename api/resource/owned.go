@@ -42,8 +42,12 @@ type Owned struct {
 	// change.
 	Applied State `json:"applied,omitempty"`
 	Found   State `json:"found,omitempty"`
+	// Unmanaged is set for a file that is declared without contents. It holds the fields that have left
+	// Applied, as the agent last applied them. It always has the hash of the contents that the agent last
+	// wrote or, if it never wrote any, that it found.
+	Unmanaged State `json:"unmanaged,omitempty"`
 	// Original is the path of an adopted file's backup, relative to the agent's state
-	// directory.
+	// directory. It is empty as long as the agent has not managed the file's contents.
 	Original string `json:"original,omitempty"`
 	// OriginalLost means that the backup of an adopted file was lost with the agent's state, so the
 	// file cannot be restored when it is no longer declared.

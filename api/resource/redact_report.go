@@ -59,8 +59,8 @@ func (r Report) WithHiddenHashes() Report {
 // WithHiddenHashes returns a copy of o in which the hashes of file contents and of environment
 // variables are replaced with Hidden. It also clears the digests that are derived from those hashes.
 func (o Owned) WithHiddenHashes() Owned {
-	o.Applied, o.Found = maps.Clone(o.Applied), maps.Clone(o.Found)
-	for _, state := range []State{o.Applied, o.Found} {
+	o.Applied, o.Found, o.Unmanaged = maps.Clone(o.Applied), maps.Clone(o.Found), maps.Clone(o.Unmanaged)
+	for _, state := range []State{o.Applied, o.Found, o.Unmanaged} {
 		for field, v := range state {
 			state[field] = hideHashes(v)
 		}

@@ -117,7 +117,7 @@ func TestWant(t *testing.T) {
 
 // An account is compared as it was declared, by name or by number.
 func TestWantAccounts(t *testing.T) {
-	r := Resource{File: &File{Path: "/a", Owner: "33", Group: "www-data"}}
+	r := Resource{File: &File{Path: "/a", Empty: true, Owner: "33", Group: "www-data"}}
 	got, err := r.DesiredState(nil)
 	if diff := cmp.Diff(State{"type": "file", "mode": "0644", "owner_id": "33", "group": "www-data", "content": Hash("")}, got); diff != "" || err != nil {
 		t.Error(diff, err)

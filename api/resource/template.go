@@ -11,8 +11,8 @@ import (
 // values.
 var factNames = []string{"address", "arch", "firmware", "hostname", "kernel", "node_id", "os", "os_codename", "os_version", "server_uuid"}
 
-// Text returns the file's content, or "" for a file that is downloaded. The given map has the values
-// of the template's variables. Text returns an error for an invalid template, a variable missing from
+// Text returns the file's content, or "" for a file that is downloaded or has no contents. The given map has the
+// values of the template's variables. Text returns an error for an invalid template, a variable missing from
 // the map, invalid base64, and a Source that has not been loaded.
 //
 // Templates only substitute variables. They have no conditions or loops, because larger differences

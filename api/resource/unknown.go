@@ -133,6 +133,13 @@ func (r Resource) MarshalJSON() ([]byte, error) {
 		return r.Unknown.Text, nil
 	}
 	type plain Resource // has no MarshalJSON method
+	// File has no MarshalJSON method of its own, because that would make another pass over all contents.
+	if r.File != nil && r.File.Empty && !r.File.hasContentField() {
+		return marshalUnescaped(struct {
+			File emptyFile `json:"file"`
+			plain
+		}{emptyFile{Path: r.File.Path, File: r.File}, plain(r)})
+	}
 	return marshalUnescaped(plain(r))
 }
 
@@ -153,4 +160,15 @@ func (d *Declaration) UnmarshalJSON(text []byte) error {
 	decoded, errs, err := decodeJSON(text, true)
 	*d = decoded
 	return cmp.Or(err, joinErrors(errs))
+}
+
+// Requiring returns r in a form that every agent decodes as an UnknownResource, because it has an additional
+// field with the name of the given feature. The agent fails that resource alone, and changes nothing about it.
+// Its report names the feature, and says to update the agent.
+func (r Resource) Requiring(feature string) Resource {
+	text, _ := r.MarshalJSON() // cannot fail, because r was decoded from JSON
+	members := bytes.TrimPrefix(bytes.TrimSpace(text), []byte("{"))
+	text = fmt.Appendf(nil, "{%q:true,%s", feature, members)
+	reason := fmt.Sprintf("the field %q", feature)
+	return Resource{After: r.After, Unknown: &UnknownResource{Text: text, Ref: r.Ref(), Reason: reason}}
 }

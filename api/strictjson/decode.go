@@ -58,6 +58,7 @@ func (r *Reader) decode(v reflect.Value) {
 		v = v.Elem()
 	}
 	switch v.Addr().Interface().(type) {
+	case EmptyNoter: // decoded below, even if it has an UnmarshalJSON method for encoding/json
 	case json.Unmarshaler, encoding.TextUnmarshaler:
 		r.decodeWhole(v)
 		return
@@ -89,14 +90,28 @@ func (r *Reader) decode(v reflect.Value) {
 	}
 }
 
+// An EmptyNoter is a struct for which an empty string means something else than an omitted field.
+type EmptyNoter interface {
+	// NoteEmpty is called after the struct has been decoded, with the JSON name of each field that was
+	// given as "". It is not called for null.
+	NoteEmpty(field string)
+}
+
 func (r *Reader) decodeStruct(v reflect.Value) {
 	fields, seen := fieldsOf(v.Type()), map[int]bool{}
+	noter, notesEmpty := v.Addr().Interface().(EmptyNoter)
+	var empty []string
 	r.members(func(name string) {
 		i := slices.IndexFunc(fields.all, func(f field) bool { return strings.EqualFold(f.name, name) })
 		if i >= 0 {
 			r.checkRepeat(seen[i])
 			seen[i] = true
-			r.decode(v.FieldByIndex(fields.all[i].index))
+			value := v.FieldByIndex(fields.all[i].index)
+			isNoted := notesEmpty && r.Peek() == '"'
+			r.decode(value)
+			if isNoted && value.IsZero() {
+				empty = append(empty, fields.all[i].name)
+			}
 			return
 		}
 		if !r.options.IgnoreUnknown && len(r.flaws) < maxFlaws {
@@ -106,6 +121,9 @@ func (r *Reader) decodeStruct(v reflect.Value) {
 		}
 		r.skip()
 	})
+	for _, name := range empty {
+		noter.NoteEmpty(name)
+	}
 }
 
 func (r *Reader) decodeMap(v reflect.Value) {

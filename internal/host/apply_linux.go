@@ -82,7 +82,7 @@ func readSources(d *resource.Declaration, file string) error {
 		if err := copyFile(text, filepath.Join(filepath.Dir(file), r.File.Source)); err != nil {
 			return fmt.Errorf("%s: %s: source: %w", file, r.Ref(), err)
 		}
-		r.File.Content, r.File.Source = text.String(), ""
+		r.File.SetContent(text.String())
 	}
 	return nil
 }

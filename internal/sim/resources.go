@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -225,7 +226,9 @@ func (g *FakeResources) Update(r *resource.Resource, text string, _ resource.Sta
 	rendered := *r
 	if r.File != nil {
 		f := *r.File
-		f.Content, f.ContentBase64, f.Template = text, "", ""
+		if f.HasContent() && f.URL == "" {
+			f.SetContent(text)
+		}
 		rendered.File = &f
 	}
 	want, err := rendered.DesiredState(nil)
@@ -240,6 +243,9 @@ func (g *FakeResources) Update(r *resource.Resource, text string, _ resource.Sta
 			want[resource.FieldRunning] = "no"
 			return errors.Join(err, g.applyEffect(r.Ref(), Entry{want, &rendered}))
 		}
+	}
+	if r.KeepsContent() {
+		want[resource.FieldContent] = cmp.Or(g.Entries[r.Ref()].State[resource.FieldContent], resource.Hash(""))
 	}
 	if r.User != nil {
 		want = g.userWith(r.Ref(), want)

@@ -180,6 +180,9 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	}
 	if n.Declaration != nil {
 		q.service.generations.raise(q.by.NodeID, n.Generation)
+		if err := q.guardNewMeanings(ctx, n.Declaration); err != nil {
+			return a, false, err
+		}
 	}
 	if err := q.endInterruptedPatch(ctx, n); err != nil {
 		return a, false, err

@@ -17,6 +17,8 @@ import (
 var (
 	newestDeclarationQuery = db.Define("declarations/newest", `
 SELECT generation, declared_at, declared_by, digest, sealed, share, planned, lagging FROM declarations WHERE node_id = $1 ORDER BY generation DESC LIMIT 1`)
+	declarationAtQuery = db.Define("declarations/at", `
+SELECT sealed FROM declarations WHERE node_id = $1 AND generation = $2`)
 	declarationSummaryQuery = db.Define("declarations/summary", `
 SELECT generation, declared_by, digest, modules FROM declarations WHERE node_id = $1 ORDER BY generation DESC LIMIT 1`)
 	latestGenerationQuery = db.Define("declarations/generation", `
@@ -163,6 +165,28 @@ func (s *Store) FindDeclaration(from db.Querier, nodeID string) (d DeclarationRo
 	}
 	err = d.Declaration.UnmarshalJSON(text) // json.Unmarshal would scan the text twice more
 	d.Declaration.Generation = d.Generation
+	return d, err
+}
+
+// FindDeclarationAt returns the given generation of a node's declaration. The result has no resources if
+// that generation is no longer stored, or was encrypted with a lost master key.
+func (s *Store) FindDeclarationAt(from db.Querier, nodeID string, generation int64) (d resource.Declaration, err error) {
+	var sealed []byte
+	found, err := from.Get(declarationAtQuery, []any{nodeID, generation}, &sealed)
+	if err != nil {
+		return d, err
+	}
+	if !found {
+		return d, nil
+	}
+	text, err := s.Vault.Open(sealed, declarationOwner(nodeID, generation))
+	if err != nil {
+		return d, nil
+	}
+	if text, err = decompress(text); err != nil {
+		return d, fmt.Errorf("declaration %d of node %s: %w", generation, nodeID, err)
+	}
+	err = d.UnmarshalJSON(text)
 	return d, err
 }
 

@@ -1,6 +1,7 @@
 package explain
 
 import (
+	"cmp"
 	"encoding/json"
 	"maps"
 	"slices"
@@ -86,15 +87,19 @@ func resourceFields(r *resource.Resource) map[string]string {
 }
 
 // flattenJSON adds the decoded JSON value v to m under its dotted path. Objects are expanded into their
-// fields, strings are kept as they are, and other values are encoded as JSON.
+// fields, strings are kept as they are, and other values are encoded as JSON. So are an empty string and
+// an empty object, which differ from an omitted field.
 func flattenJSON(path string, v any, m map[string]string) {
 	switch v := v.(type) {
 	case map[string]any:
+		if len(v) == 0 {
+			m[path] = "{}"
+		}
 		for name, x := range v {
 			flattenJSON(strings.TrimPrefix(path+"."+name, "."), x, m)
 		}
 	case string:
-		m[path] = v
+		m[path] = cmp.Or(v, `""`)
 	default:
 		text, _ := json.Marshal(v) // v was decoded from JSON, so it encodes.
 		m[path] = string(text)

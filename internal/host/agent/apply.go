@@ -441,6 +441,9 @@ func (a *applier) claimResource(r *resource.Resource) (o resource.Owned, owned b
 	}
 
 	current, err := a.machine.Read(r.Ref())
+	if r.KeepsContent() {
+		o.Unmanaged = resource.State{resource.FieldContent: contentOf(current)}
+	}
 	switch {
 	case err != nil:
 		return o, false, err
@@ -465,7 +468,7 @@ func (a *applier) claimResource(r *resource.Resource) (o resource.Owned, owned b
 			o.RestartDigest, o.ReloadDigest = earlier.RestartDigest, earlier.ReloadDigest
 			o.WasAutomatic = earlier.WasAutomatic
 		}
-		if a.DryRun || r.Path() == "" {
+		if a.DryRun || r.Path() == "" || r.KeepsContent() {
 			return o, true, nil
 		}
 		o.Original, err = a.machine.Backup(r.Ref())

@@ -111,7 +111,7 @@ func (m *machine) want(r *resource.Resource, text string) resource.State {
 	q := *r
 	if r.File != nil {
 		f := *r.File
-		f.Content, f.Template = text, ""
+		f.SetContent(text)
 		q.File = &f
 	}
 	s, err := q.DesiredState(nil)

@@ -42,6 +42,9 @@ func (a *applier) withRemarks(line resource.Line) resource.Line {
 // The second argument is the state of what is there.
 func pathObstacle(r *resource.Resource, current resource.State) error {
 	found := current[resource.FieldType]
+	if r.KeepsContent() && found == string(resource.KindSymlink) {
+		return LinkWithoutContentError(current)
+	}
 	if !r.Kind().IsPath() || r.Kind().CanAdopt(found) {
 		return nil
 	}
@@ -51,11 +54,13 @@ func pathObstacle(r *resource.Resource, current resource.State) error {
 // keepUndeclaredPermissions makes a file or directory that existed before muster took it over (adopted
 // it) keep the mode, owner and group that its declaration leaves out. It returns a copy of r in which
 // they are filled in from the existing path, and a copy of the desired state, want, that does not
-// require them. For any other resource it returns r and want unchanged.
+// require them. It does the same for a file without contents that the agent created. For any other
+// resource it returns r and want unchanged.
 func keepUndeclaredPermissions(r *resource.Resource, o resource.Owned, current, want resource.State) (*resource.Resource, resource.State) {
 	adopted := o.Origin == resource.OriginAdopted || (o.Origin == resource.OriginFound && r.Adopt)
+	keepsOmitted := adopted || (o.Origin == resource.OriginCreated && r.KeepsContent())
 	hasPermissions := r.File != nil || r.Directory != nil
-	if !adopted || r.Absent || !hasPermissions {
+	if !keepsOmitted || r.Absent || !hasPermissions {
 		return r, want
 	}
 	existing := current
@@ -99,6 +104,8 @@ func keepUndeclaredPermissions(r *resource.Resource, o resource.Owned, current, 
 	return &filled, want
 }
 
+const setuidAndSetgid = 0o6000
+
 // inheritedMode returns the mode of an existing path without the bits that would be unsafe once the
 // path is changed to r, whose desired state is want. It returns "" if the mode is unknown.
 func inheritedMode(r *resource.Resource, existing, want resource.State) string {
@@ -106,7 +113,7 @@ func inheritedMode(r *resource.Resource, existing, want resource.State) string {
 	if err != nil {
 		return ""
 	}
-	const groupBits, otherBits, setuidAndSetgid = 0o070, 0o007, 0o6000
+	const groupBits, otherBits = 0o070, 0o007
 	if r.IsSecret() && mode&otherBits != 0 {
 		// Nobody chose the group of a world-accessible file with a secret in mind, so it loses access too.
 		mode &^= groupBits | otherBits

@@ -258,6 +258,7 @@ func tryRemoval(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	if err != nil {
 		return failed(fmt.Sprintf("cannot read its state: %v", err))
 	}
+	o, whyKept := sparingContent(o, current)
 	mountedID := current[resource.FieldID]
 	switch {
 	case current == nil && (how != resource.RemovalRestore || o.Ref.Kind().IsAccount()):
@@ -273,6 +274,10 @@ func tryRemoval(o resource.Owned, m Resources, dryRun bool) resource.Line {
 		return forgottenLine(o.Ref, resource.OutcomeOK, "already removed")
 	case isForeign(o, current):
 		return forgottenLine(o.Ref, resource.OutcomeKept, reasonNotAsRecorded)
+	case whyKept != "":
+		return forgottenLine(o.Ref, resource.OutcomeKept, whyKept)
+	case how == resource.RemovalRestore && current == nil && lacksBackup(o):
+		return forgottenLine(o.Ref, resource.OutcomeOK, "already removed")
 	case how == resource.RemovalUnmount && mountedID != o.Applied[resource.FieldID] && mountedID != resource.Gone:
 		return forgottenLine(o.Ref, resource.OutcomeKept, "another file system is now mounted there")
 	case how == resource.RemovalRestore && isAsFound(o, current):
@@ -285,6 +290,9 @@ func tryRemoval(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	}
 
 	line := resource.Line{Ref: o.Ref, Outcome: resource.OutcomeChanged, Action: removalActions[how]}
+	if how == resource.RemovalRestore && lacksBackup(o) {
+		line.Reason = "its contents stay, because the agent does not manage them"
+	}
 	if o.Ref.Kind() == resource.KindUser {
 		line.Reason = "its processes are ended, and its files stay"
 		if how == resource.RemovalRestore {

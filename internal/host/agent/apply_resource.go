@@ -95,6 +95,9 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 	if r.User != nil {
 		return a.applyUser(r, o, current, want)
 	}
+	if r.File != nil {
+		return a.applyFile(r, o, current, want)
+	}
 	return a.applyOwned(r, o, current, want)
 }
 

@@ -298,11 +298,11 @@ func TestRecurringDrift(t *testing.T) {
 	for text, isAccess := range map[string]bool{
 		`{"user":{"name":"ops","ssh_keys":[]}}`:                       true,
 		`{"user":{"name":"ops","groups":["adm"]}}`:                    true,
-		`{"file":{"path":"/root/.ssh/authorized_keys"}}`:              true,
-		`{"file":{"path":"/etc/sudoers.d/ops"}}`:                      true,
-		`{"file":{"path":"/etc/ssh/sshd_config"}}`:                    true,
+		`{"file":{"path":"/root/.ssh/authorized_keys","content":""}}`: true,
+		`{"file":{"path":"/etc/sudoers.d/ops","content":""}}`:         true,
+		`{"file":{"path":"/etc/ssh/sshd_config","content":""}}`:       true,
 		`{"file":{"path":"/srv/keys","content":"` + formerKey + `"}}`: true,
-		`{"file":{"path":"/etc/motd"}}`:                               false,
+		`{"file":{"path":"/etc/motd","content":""}}`:                  false,
 		`{"service":{"name":"web"}}`:                                  false,
 	} {
 		m := newFake()

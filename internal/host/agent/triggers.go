@@ -169,7 +169,7 @@ func (a *applier) triggerDigest(triggers []resource.Ref) string {
 	for _, ref := range triggers {
 		o, _ := a.ledger.Get(ref)
 		// The differences from nil are a list of the applied state's fields.
-		fmt.Fprintln(b, ref, formatDifferences(resource.Differences(nil, o.Applied)))
+		fmt.Fprintln(b, ref, formatDifferences(resource.Differences(nil, lastApplied(o))))
 	}
 	return resource.Hash(b.String())
 }

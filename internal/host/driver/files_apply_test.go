@@ -254,9 +254,9 @@ func TestHostileFiles(t *testing.T) {
 
 	h.write("a", "x", 0o644, 0)
 	h.must(os.Truncate(h.path("a"), huge))
-	h.apply(`{file: {path: ~/a}, TAKE}`, resource.OutcomeFailed, "adopts files of at most 1024 MiB")
+	h.apply(`{file: {path: ~/a, content: ""}, TAKE}`, resource.OutcomeFailed, "adopts files of at most 1024 MiB")
 	h.must(os.Truncate(h.path("a"), download.MaxFileBytes))
-	h.converge(`{file: {path: ~/a}, TAKE}`)
+	h.converge(`{file: {path: ~/a, content: ""}, TAKE}`)
 	h.must(os.Truncate(h.path("a"), huge))
 	h.converge("", "restored")
 	var st unix.Stat_t
@@ -283,7 +283,7 @@ func TestValidateFile(t *testing.T) {
 	if text := h.apply(file("content: hunter2, secret: true"), resource.OutcomeFailed, "not shown"); strings.Contains(text, "hunter2") {
 		t.Error(text)
 	}
-	h.apply(`{file: {path: ~/a, validate: [no-such-validator, "%s"]}}`, resource.OutcomeFailed, "not found")
+	h.apply(`{file: {path: ~/a, content: "", validate: [no-such-validator, "%s"]}}`, resource.OutcomeFailed, "not found")
 	h.expect("a 644 0:0 good")
 }
 

@@ -251,7 +251,7 @@ func (m *Resources) afterChange(err error) error {
 }
 
 // afterPathChange drops stale caches after the agent has written a file, directory or link without
-// running a program, and returns err. The agent never writes a file in place, so the account files need
+// running a program, and returns err. The agent never writes contents in place, so the account files need
 // to be parsed again only if they were replaced.
 func (m *Resources) afterPathChange(err error) error {
 	m.users.ForgetIfReplaced()

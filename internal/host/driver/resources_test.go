@@ -58,7 +58,8 @@ func TestChangedAccountsAreVisibleToLaterResources(t *testing.T) {
 		}
 	}
 	file := func(path string, validate ...string) resource.Resource {
-		return resource.Resource{Adopt: true, File: &resource.File{Path: path, Owner: fmt.Sprint(os.Getuid()), Group: fmt.Sprint(os.Getgid()), Validate: validate}}
+		f := &resource.File{Path: path, Template: "{{ text }}", Owner: fmt.Sprint(os.Getuid()), Group: fmt.Sprint(os.Getgid()), Validate: validate}
+		return resource.Resource{Adopt: true, File: f}
 	}
 	for _, step := range []struct {
 		want   string

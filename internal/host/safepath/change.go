@@ -21,6 +21,11 @@ func SetAccess(dir int, name string, flags int, a Permissions) error {
 		return err
 	}
 	defer unix.Close(fd)
+	return ExplainWrite(dir, name, SetAccessOf(fd, a))
+}
+
+// SetAccessOf sets the owner, group and mode of an open file.
+func SetAccessOf(fd int, a Permissions) error {
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil {
 		return err
@@ -28,10 +33,10 @@ func SetAccess(dir int, name string, flags int, a Permissions) error {
 	// Avoid a chown that changes nothing, because even that drops the file's capabilities.
 	if int(st.Uid) != a.UID || int(st.Gid) != a.GID {
 		if err := unix.Fchown(fd, a.UID, a.GID); err != nil {
-			return ExplainWrite(dir, name, err)
+			return err
 		}
 	}
-	return ExplainWrite(dir, name, unix.Fchmod(fd, a.Mode))
+	return unix.Fchmod(fd, a.Mode)
 }
 
 // RenameInDir renames a file within a directory. flags is 0 or RENAME_NOREPLACE. On a file system

@@ -122,7 +122,7 @@ func originalPermissions(o resource.Owned) (a safepath.Permissions, err error) {
 }
 
 // Restore returns an adopted file, link or directory to its original state, and creates
-// it if it is gone.
+// it if it is gone. Of a file without a backup, it restores only the mode, owner and group.
 func (p *Driver) Restore(o resource.Owned) error {
 	full, kind := o.Ref.Key(), resource.Kind(o.Found[resource.FieldType])
 	a, err := originalPermissions(o)
@@ -149,6 +149,9 @@ func (p *Driver) Restore(o resource.Owned) error {
 			Owner: strconv.Itoa(a.UID),
 			Group: strconv.Itoa(a.GID),
 		}, current)
+	}
+	if kind == resource.KindFile && o.Original == "" { // the agent does not manage the contents
+		return p.setAccessInPlace(dir, name, full, a, current)
 	}
 
 	// The backup holds a file's content, or the target path of a link.

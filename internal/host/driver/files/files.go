@@ -269,7 +269,8 @@ func checkReplaceable(kind resource.Kind, full string, adopt bool, current resou
 }
 
 // PutFile writes a file atomically. When it replaces a file, it keeps that file's
-// extended attributes. If adopt is set, it also replaces a symbolic link.
+// extended attributes. If adopt is set, it also replaces a symbolic link. An existing file that is
+// declared without contents is changed in place.
 func (p *Driver) PutFile(f *resource.File, text string, adopt bool, current resource.State) error {
 	a, err := p.resolvePermissions(f.Mode, f.DefaultMode(), f.Owner, f.Group)
 	if err != nil {
@@ -283,6 +284,9 @@ func (p *Driver) PutFile(f *resource.File, text string, adopt bool, current reso
 		return err
 	}
 	defer unix.Close(dir)
+	if current != nil && !f.HasContent() {
+		return p.setAccessInPlace(dir, name, f.Path, a, current)
+	}
 	file := newFile{Permissions: a, replace: current != nil, write: func(to *os.File) error {
 		_, err := to.WriteString(text)
 		return err

@@ -35,7 +35,7 @@ func newTestPathDriver(t *testing.T) (*Driver, string) {
 
 // ownFile declares a file owned by the test's account.
 func ownFile(path, mode string) *resource.File {
-	return &resource.File{Path: path, Mode: mode, Owner: fmt.Sprint(os.Getuid()), Group: fmt.Sprint(os.Getgid())}
+	return &resource.File{Path: path, Empty: true, Mode: mode, Owner: fmt.Sprint(os.Getuid()), Group: fmt.Sprint(os.Getgid())}
 }
 
 func mustRead(t *testing.T, p *Driver, path string) resource.State {
@@ -50,10 +50,10 @@ func mustRead(t *testing.T, p *Driver, path string) resource.State {
 // mustPutFile applies a file and checks that it reads back as declared.
 func mustPutFile(t *testing.T, p *Driver, f *resource.File, text string) {
 	t.Helper()
+	f.SetContent(text)
 	if err := p.PutFile(f, text, false, mustRead(t, p, f.Path)); err != nil {
 		t.Fatal(err)
 	}
-	f.Content = text
 	r := resource.Resource{File: f}
 	want, _ := r.DesiredState(nil)
 	if current := mustRead(t, p, f.Path); !current.Satisfies(want) {
