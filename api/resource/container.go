@@ -9,6 +9,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"time"
 )
 
 // KindContainer is the kind of a Container.
@@ -16,6 +17,12 @@ const KindContainer Kind = "container"
 
 // StoreMount is the Store.Type of a container's writable mount. The Store.Name is the mount's source.
 const StoreMount = "mount"
+
+// The default and the maximum of Container.StopTimeout.
+const (
+	DefaultStopTimeout = 90 * time.Second
+	MaxStopTimeout     = 30 * time.Minute
+)
 
 var restartPolicies = []string{"", "no", "on-failure", "always", "unless-stopped"}
 
@@ -31,6 +38,9 @@ type Container struct {
 	Restart     string            `json:"restart,omitempty"` // no, on-failure, always (default) or unless-stopped
 	User        string            `json:"user,omitempty"`    // USER or USER:GROUP inside the container; default: the image's
 	PID         string            `json:"pid,omitempty"`     // "host" shares the machine's process namespace
+	// StopTimeout is how long the container has to exit before it is killed, such as "5m". It is rounded up
+	// to whole seconds. The default is DefaultStopTimeout.
+	StopTimeout string `json:"stop_timeout,omitempty"`
 	// Registry holds the credentials for pulling Image. By default the agent uses the credentials
 	// that docker login or podman login saved for root.
 	Registry  *RegistryLogin `json:"registry,omitempty"`
@@ -168,6 +178,11 @@ func (c *Container) State(running bool) State {
 	for i := range mounts {
 		mounts[i].Disposable = false // only the planner uses this flag, so the runtime never reports it
 	}
+	// The default timeout is left out, so that a container that was created without one is not replaced.
+	stopTimeout := ""
+	if c.StopTimeout != "" {
+		stopTimeout = c.StopDuration().String()
+	}
 	return State{
 		FieldImage:       imageName(c.Image),
 		FieldCommand:     formatList(c.Command),
@@ -178,8 +193,16 @@ func (c *Container) State(running bool) State {
 		FieldRestart:     cmp.Or(c.Restart, "always"),
 		FieldUser:        c.User,
 		FieldPID:         c.PID,
+		FieldStopTimeout: stopTimeout,
 		FieldRunning:     YesNo(running),
 	}
+}
+
+// StopDuration returns StopTimeout or its default, in whole seconds.
+func (c *Container) StopDuration() time.Duration {
+	d, _ := time.ParseDuration(c.StopTimeout) // validated when parsed
+	roundedUp := (d + time.Second - 1).Truncate(time.Second)
+	return cmp.Or(roundedUp, DefaultStopTimeout)
 }
 
 // sortedPorts returns a sorted copy of the ports, with protocols and addresses in canonical form.
@@ -238,6 +261,9 @@ func (c *Container) validate(_ scope, report reportFunc) {
 	}
 	if l := c.Registry; l != nil && (l.Username == "" || !isCleanAbsolute(l.PasswordFile)) {
 		report("registry", "needs a username, and an absolute path in password_file")
+	}
+	if c.StopTimeout != "" {
+		checkDuration(c.StopTimeout, MaxStopTimeout, "stop_timeout", report)
 	}
 	if !slices.Contains(restartPolicies, c.Restart) {
 		report("restart", "must be one of %s, not %q", strings.Join(restartPolicies[1:], ", "), c.Restart)

@@ -98,7 +98,7 @@ func TestWant(t *testing.T) {
 		{"enabled": "yes", "running": "yes"},
 		{"image": "nginx:1.27", "command": `["nginx","-g","daemon off;"]`, "environment": Hash(`{"A":"1"}`),
 			"mounts": `[{"source":"/etc/app","target":"/app","read_only":true}]`, "ports": `[{"host":8080,"container":80,"protocol":"tcp"}]`,
-			"network": "", "restart": "always", "user": "", "pid": "", "running": "yes"},
+			"network": "", "restart": "always", "user": "", "pid": "", "stop_timeout": "", "running": "yes"},
 		{"done": "yes"},
 		{"type": "disk", "identity": "wwn naa.5000", "filesystem": "xfs", "id": "00112233-4455-4677-8899-aabbccddeeff"},
 		{"type": "pool_member"},

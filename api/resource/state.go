@@ -36,6 +36,7 @@ const (
 	FieldUser        = "user"
 	FieldPID         = "pid"
 	FieldRestart     = "restart"
+	FieldStopTimeout = "stop_timeout"
 	FieldIdentity    = "identity"   // disk WWN or serial number
 	FieldFilesystem  = "filesystem" // file system type on a disk
 	FieldID          = "id"         // file system UUID, or Gone if the disk is missing

@@ -19,4 +19,5 @@ resources:
     command: [httpd, "-f", "-p", "8080", "-h", /www]
     mounts: [{source: "/srv/{{ placement.name }}", target: /www, read_only: true}]
     ports: [{container: 8080}]
+    stop_timeout: 2s # httpd ignores SIGTERM as process 1
     restart_on: ["file:/srv/{{ placement.name }}/index.html"]

@@ -290,6 +290,8 @@ func (m *Resources) Verify(r *resource.Resource) error {
 		return m.disks.CheckWritable(r.Disk.Path)
 	case r.User != nil && r.User.SSHKeys != nil:
 		return m.accounts.CheckKeysFile(r.User)
+	case r.Container != nil && !r.Stopped:
+		return m.containers.PrepareShutdown()
 	}
 	return nil
 }

@@ -45,6 +45,7 @@ type Driver struct {
 	pulled   pulledImages
 	cached   *engine
 	firewall firewall
+	shutdown shutdown
 }
 
 // New returns a driver for an agent with the given state directory. It connects to the runtime
@@ -54,6 +55,7 @@ func New(stateDir string) *Driver {
 		sockets:  engineSockets,
 		pulled:   pulledImages(filepath.Join(stateDir, "pulled-images")),
 		firewall: firewall{dir: "/run", list: listRules},
+		shutdown: shutdown{dir: "/run/systemd", run: runSystemdTool},
 	}
 }
 
@@ -232,7 +234,7 @@ func (e *engine) replace(r *resource.Container, current *containerInfo) error {
 	if created == nil {
 		return errors.New("the new container disappeared before it was started")
 	}
-	if err := e.swapContainers(r.Name, current, created); err != nil {
+	if err := e.swapContainers(r, current, created); err != nil {
 		if undoErr := e.undoSwap(r.Name, current, created); undoErr != nil {
 			return fmt.Errorf("%w; restoring the previous container %s also failed: %w", err, current.name(), undoErr)
 		}
@@ -257,14 +259,16 @@ func (e *engine) undoSwap(name string, previous, created *containerInfo) error {
 }
 
 // swapContainers stops the current container, and starts the newly created container under its name.
-func (e *engine) swapContainers(name string, current, created *containerInfo) error {
-	if err := e.stop(current); err != nil {
+func (e *engine) swapContainers(r *resource.Container, current, created *containerInfo) error {
+	// A timeout that has just been raised already applies to the container that is replaced.
+	timeout := max(r.StopDuration(), current.stopTimeout(r.StopDuration()))
+	if err := e.stopWithin(current, timeout); err != nil {
 		return err
 	}
-	if err := e.rename(current, name+oldSuffix); err != nil {
+	if err := e.rename(current, r.Name+oldSuffix); err != nil {
 		return err
 	}
-	if err := e.rename(created, name); err != nil {
+	if err := e.rename(created, r.Name); err != nil {
 		return err
 	}
 	return e.start(created)
@@ -289,13 +293,14 @@ func (e *engine) disposeReplaced(former *containerInfo, name string) error {
 // createOptions converts a declared container to a runtime request.
 func createOptions(r *resource.Container) client.ContainerCreateOptions {
 	variables := slices.Sorted(maps.Keys(r.Environment))
-	label, _ := json.Marshal(declaredSettings{Command: len(r.Command) > 0, User: r.User != "", Environment: variables})
+	label, _ := json.Marshal(declaredSettings{Command: len(r.Command) > 0, User: r.User != "", Environment: variables, StopTimeout: r.StopTimeout})
 	config := &container.Config{
 		Image:        r.Image,
 		Cmd:          r.Command,
 		User:         r.User,
 		Labels:       map[string]string{declaredLabel: string(label)},
 		ExposedPorts: network.PortSet{},
+		StopTimeout:  inSeconds(r.StopDuration()), // for when the runtime stops the container by itself
 	}
 	for _, name := range variables {
 		config.Env = append(config.Env, name+"="+r.Environment[name])
@@ -389,8 +394,17 @@ func (e *engine) exitStatus(i *containerInfo) int {
 	return i.State.ExitCode
 }
 
+func inSeconds(d time.Duration) *int { return new(int(d / time.Second)) }
+
 func (e *engine) stop(i *containerInfo) error {
-	if _, err := callEngine(e.api.ContainerStop, i.ID, client.ContainerStopOptions{Timeout: new(stopGrace)}); err != nil {
+	return e.stopWithin(i, i.stopTimeout(resource.DefaultStopTimeout))
+}
+
+// stopWithin tells a container to exit, and kills it after the timeout.
+func (e *engine) stopWithin(i *containerInfo, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout+engineTimeout)
+	defer cancel()
+	if _, err := e.api.ContainerStop(ctx, i.ID, client.ContainerStopOptions{Timeout: inSeconds(timeout)}); err != nil {
 		return fmt.Errorf("cannot stop container %s: %w", i.name(), err)
 	}
 	return nil
@@ -447,7 +461,10 @@ func (c *Driver) Restart(name string) error {
 	if i == nil {
 		return fmt.Errorf("container %s does not exist", name)
 	}
-	if _, err := callEngine(e.api.ContainerRestart, i.ID, client.ContainerRestartOptions{Timeout: new(stopGrace)}); err != nil {
+	timeout := i.stopTimeout(resource.DefaultStopTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout+engineTimeout)
+	defer cancel()
+	if _, err := e.api.ContainerRestart(ctx, i.ID, client.ContainerRestartOptions{Timeout: inSeconds(timeout)}); err != nil {
 		return fmt.Errorf("container %s failed to restart: %w", name, err)
 	}
 	return e.watchStart(i)

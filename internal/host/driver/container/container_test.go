@@ -42,6 +42,7 @@ func TestContainersForReal(t *testing.T) {
 			t.Run("rolled back", func(t *testing.T) { testRolledBack(t, c) })
 			t.Run("unmanaged", func(t *testing.T) { testUnmanaged(t, c) })
 			t.Run("stopped", func(t *testing.T) { testStopped(t, c, name == "docker") })
+			t.Run("stop timeout", func(t *testing.T) { testStopTimeout(t, c) })
 			t.Run("paused", func(t *testing.T) { testPaused(t, c) })
 			t.Run("logs", func(t *testing.T) { testLogs(t, c) })
 			t.Run("interrupted", func(t *testing.T) { testInterrupted(t, c) })

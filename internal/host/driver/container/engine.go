@@ -22,9 +22,6 @@ import (
 const (
 	engineTimeout = 2 * time.Minute
 	pullTimeout   = 30 * time.Minute
-	// stopGrace is the number of seconds that a container has to exit before it is
-	// killed.
-	stopGrace = 10
 )
 
 // An engine is a client for a container runtime: Docker, or Podman through its

@@ -43,6 +43,7 @@ type declaredSettings struct {
 	Command     bool     `json:"command,omitempty"`
 	User        bool     `json:"user,omitempty"`
 	Environment []string `json:"environment,omitempty"` // variable names only
+	StopTimeout string   `json:"stop_timeout,omitempty"`
 }
 
 func (i *containerInfo) name() string { return strings.TrimPrefix(i.Name, "/") }
@@ -51,6 +52,19 @@ func (i *containerInfo) name() string { return strings.TrimPrefix(i.Name, "/") }
 func (i *containerInfo) isManaged() bool {
 	_, ok := i.Config.Labels[declaredLabel]
 	return ok
+}
+
+// stopTimeout returns how long the container has to exit. If it was not declared with a timeout, that is
+// the given one, unless whoever else created the container chose a longer one.
+func (i *containerInfo) stopTimeout(undeclared time.Duration) time.Duration {
+	if declared := i.asDeclared(imageConfig{}); declared.StopTimeout != "" {
+		return declared.StopDuration()
+	}
+	if i.isManaged() || i.Config.StopTimeout == nil {
+		return undeclared
+	}
+	own := time.Duration(*i.Config.StopTimeout) * time.Second
+	return max(undeclared, min(own, resource.MaxStopTimeout))
 }
 
 func (i *containerInfo) isRunning() bool {
@@ -90,6 +104,7 @@ func (i *containerInfo) asDeclared(image imageConfig) *resource.Container {
 		declared.Command = !slices.Equal(i.Config.Cmd, image.Cmd)
 		declared.User = i.Config.User != image.User
 	}
+	c.StopTimeout = declared.StopTimeout
 	if declared.Command {
 		c.Command = i.Config.Cmd
 	}

@@ -1,7 +1,12 @@
 package container
 
 import (
+	"cmp"
+	"errors"
 	"testing"
+	"time"
+
+	"github.com/moby/moby/api/types/container"
 
 	"muster.internal/api/resource"
 )
@@ -34,5 +39,88 @@ func testPaused(t *testing.T, c *Driver) {
 	}
 	if putContainer(t, c, r); idOf(t, c, "pa") != before {
 		t.Error("the container was replaced")
+	}
+}
+
+// Every way to stop a container uses its timeout, and the runtime knows it too.
+func testStopTimeout(t *testing.T, c *Driver) {
+	ignoresSignal := []string{"/bin/busybox", "sleep", "1000"} // process 1 has no default handlers
+	r := &resource.Container{Name: "to", Image: "bb:1", Network: "none", Command: ignoresSignal, StopTimeout: "1500ms"}
+	for _, way := range []struct {
+		name string
+		stop func(name string) error
+	}{
+		{"halt", c.Halt},
+		{"restart", c.Restart},
+		{"replace", func(string) error {
+			r.User = "1"
+			return c.Put(r, resource.State{})
+		}},
+		{"remove", c.Remove},
+	} {
+		putContainer(t, c, r)
+		began := time.Now()
+		if err := way.stop(r.Name); err != nil {
+			t.Fatalf("%s: %v", way.name, err)
+		}
+		if got := time.Since(began); got < 2*time.Second || got >= resource.DefaultStopTimeout {
+			t.Errorf("%s took %v, want 2s and the runtime's own delay", way.name, got)
+		}
+	}
+	for declared, want := range map[string]int{"": 90, "5m": 300} {
+		putContainer(t, c, &resource.Container{Name: "to", Image: "bb:1", Network: "none", StopTimeout: declared})
+		i, err := c.cached.inspect("to")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := *cmp.Or(i.Config.StopTimeout, new(0)); got != want {
+			t.Errorf("stop_timeout %q: the runtime has %d seconds, want %d", declared, got, want)
+		}
+	}
+	if err := c.Remove("to"); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestStopTimeoutOfExistingContainer(t *testing.T) {
+	for name, c := range map[string]struct {
+		labels    map[string]string
+		inRuntime int
+		want      time.Duration
+		wantState string
+	}{
+		"created by 0.1.0":           {map[string]string{declaredLabel: `{}`}, 10, 90 * time.Second, ""},
+		"declared":                   {map[string]string{declaredLabel: `{"stop_timeout":"300s"}`}, 300, 5 * time.Minute, "5m0s"},
+		"adopted":                    {nil, 10, 90 * time.Second, ""},
+		"adopted, with a longer one": {nil, 600, 10 * time.Minute, ""},
+	} {
+		i := &containerInfo{container.InspectResponse{
+			Config:          &container.Config{Labels: c.labels, StopTimeout: &c.inRuntime},
+			HostConfig:      &container.HostConfig{},
+			NetworkSettings: &container.NetworkSettings{},
+		}}
+		if got := i.stopTimeout(resource.DefaultStopTimeout); got != c.want {
+			t.Errorf("%s: the timeout is %v, want %v", name, got, c.want)
+		}
+		if got := i.asDeclared(imageConfig{}).State(true)[resource.FieldStopTimeout]; got != c.wantState {
+			t.Errorf("%s: the state has the timeout %q, want %q", name, got, c.wantState)
+		}
+	}
+}
+
+// A failure is tried again, and a success is not repeated.
+func TestPrepareShutdownOfDocker(t *testing.T) {
+	results, calls := []error{errors.New("no bus"), nil, nil}, 0
+	s := shutdown{dir: t.TempDir(), run: func(...string) error {
+		calls++
+		return results[calls-1]
+	}}
+	for attempt, want := range results {
+		if got := s.waitForDocker(); !errors.Is(got, want) {
+			t.Errorf("attempt %d: got the error %v, want %v", attempt+1, got, want)
+		}
+	}
+	if calls != 2 {
+		t.Errorf("systemd was reloaded %d times, want 2", calls)
 	}
 }
