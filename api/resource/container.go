@@ -30,10 +30,10 @@ var restartPolicies = []string{"", "no", "on-failure", "always", "unless-stopped
 type Container struct {
 	Name        string            `json:"name"`
 	Image       string            `json:"image"`
-	Command     []string          `json:"command,omitempty"`
-	Environment map[string]string `json:"environment,omitempty"`
-	Mounts      []Mount           `json:"mounts,omitempty"`
-	Ports       []Port            `json:"ports,omitempty"`
+	Command     []string          `json:"command,omitzero"`
+	Environment map[string]string `json:"environment,omitzero"`
+	Mounts      []Mount           `json:"mounts,omitzero"`
+	Ports       []Port            `json:"ports,omitzero"`
 	Network     string            `json:"network,omitempty"` // default: the runtime's default network
 	Restart     string            `json:"restart,omitempty"` // no, on-failure, always (default) or unless-stopped
 	User        string            `json:"user,omitempty"`    // USER or USER:GROUP inside the container; default: the image's
@@ -45,6 +45,9 @@ type Container struct {
 	// that docker login or podman login saved for root.
 	Registry  *RegistryLogin `json:"registry,omitempty"`
 	RestartOn []Ref          `json:"restart_on,omitempty"`
+	// Unmanaged names the State fields of the settings that an adopted container keeps, because its
+	// declaration omits them. The agent fills this field in, and it is neither sent nor saved.
+	Unmanaged []string `json:"-"`
 }
 
 // A RegistryLogin is an account at an image's registry.
@@ -125,6 +128,7 @@ func (c *Container) cloneInto(r *Resource) {
 	clone.Ports = slices.Clone(c.Ports)
 	clone.Registry = clonePointer(c.Registry)
 	clone.RestartOn = slices.Clone(c.RestartOn)
+	clone.Unmanaged = slices.Clone(c.Unmanaged)
 	r.Container = &clone
 }
 
@@ -196,6 +200,48 @@ func (c *Container) State(running bool) State {
 		FieldStopTimeout: stopTimeout,
 		FieldRunning:     YesNo(running),
 	}
+}
+
+// OmittedFields returns the State fields of the settings that c leaves out. An empty list is not left out.
+func (c *Container) OmittedFields() (fields []string) {
+	for field, isOmitted := range map[string]bool{
+		FieldCommand:     c.Command == nil,
+		FieldEnvironment: c.Environment == nil,
+		FieldMounts:      c.Mounts == nil,
+		FieldPorts:       c.Ports == nil,
+		FieldNetwork:     c.Network == "",
+		FieldUser:        c.User == "",
+		FieldPID:         c.PID == "",
+	} {
+		if isOmitted {
+			fields = append(fields, field)
+		}
+	}
+	slices.Sort(fields)
+	return fields
+}
+
+// Inheriting returns a copy of c that has the settings of existing for the fields in c.Unmanaged.
+func (c Container) Inheriting(existing *Container) *Container {
+	for _, field := range c.Unmanaged {
+		switch field {
+		case FieldCommand:
+			c.Command = existing.Command
+		case FieldEnvironment:
+			c.Environment = existing.Environment
+		case FieldMounts:
+			c.Mounts = existing.Mounts
+		case FieldPorts:
+			c.Ports = existing.Ports
+		case FieldNetwork:
+			c.Network = existing.Network
+		case FieldUser:
+			c.User = existing.User
+		case FieldPID:
+			c.PID = existing.PID
+		}
+	}
+	return &c
 }
 
 // StopDuration returns StopTimeout or its default, in whole seconds.

@@ -459,6 +459,7 @@ func (a *applier) claimResource(r *resource.Resource) (o resource.Owned, owned b
 		o.Origin, o.Found = resource.OriginAdopted, current
 		o.Pending = false
 		_, o.Applied = keepUndeclaredPermissions(r, resource.Owned{Origin: o.Origin}, current, want)
+		_, o.Applied = keepUndeclaredSettings(r, resource.Owned{Origin: o.Origin}, o.Applied)
 		o.Conflict = !current.Satisfies(o.Applied)
 		if o.Conflict {
 			o.Applied = current // nothing has been applied yet

@@ -152,6 +152,10 @@ func (a *applier) applyConflict(r *resource.Resource, o resource.Owned, current,
 func (a *applier) takeOver(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
 	taken := o
 	taken.Conflict = false
+	if r.Container != nil {
+		// Applied is the state that was found. Without the conflict, all of it would count as managed.
+		taken.Applied = withoutFields(o.Applied, r.Container.Unmanaged...)
+	}
 	if a.DryRun {
 		return a.applyChange(r, taken, current, want)
 	}

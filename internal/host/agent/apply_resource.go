@@ -157,6 +157,10 @@ func (a *applier) haltDependent(r *resource.Resource, dependency resource.Ref) (
 // resources.
 func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
 	r, want = keepUndeclaredPermissions(r, o, current, want)
+	r, want = keepUndeclaredSettings(r, o, want)
+	if lost := lostSettings(r, o, current); len(lost) > 0 {
+		return failedLine("it is gone, and its declaration omits the %s that it had; declare them", strings.Join(lost, ", ")), nil
+	}
 	if o.Origin == resource.OriginFound && !current.Satisfies(want) {
 		line := a.unmanagedLine(r, current, want)
 		if o.Resolved == resource.ResolveKeep {

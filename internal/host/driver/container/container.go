@@ -103,15 +103,11 @@ func (c *Driver) Read(name string) (resource.State, error) {
 	if i == nil {
 		return nil, nil
 	}
-	// A container that the agent did not create has no label that lists its declared settings. The
-	// image's defaults are needed instead, to tell them from the container's own settings.
-	var config imageConfig
-	if !i.isManaged() {
-		if config, _, err = e.inspectImage(i.Image); err != nil {
-			return nil, fmt.Errorf("cannot inspect the image of container %s: %w", name, err)
-		}
+	settings, err := e.readSettings(i)
+	if err != nil {
+		return nil, err
 	}
-	state := i.asDeclared(config).State(i.isRunning())
+	state := settings.State(i.isRunning())
 	if i.isRunning() {
 		state[resource.FieldInstance] = i.instance()
 	} else if s := i.State; s.Running || s.Paused || s.Restarting {
@@ -123,6 +119,20 @@ func (c *Driver) Read(name string) (resource.State, error) {
 		state[resource.FieldFailure] = lostRulesReason
 	}
 	return state, nil
+}
+
+// readSettings returns the declaration that would create the container.
+func (e *engine) readSettings(i *containerInfo) (*resource.Container, error) {
+	if i.isManaged() {
+		return i.asDeclared(imageConfig{}), nil
+	}
+	// A container that the agent did not create has no label that lists its declared settings. The
+	// image's defaults are needed instead, to tell them from the container's own settings.
+	config, _, err := e.inspectImage(i.Image)
+	if err != nil {
+		return nil, fmt.Errorf("cannot inspect the image of container %s: %w", i.name(), err)
+	}
+	return i.asDeclared(config), nil
 }
 
 // Put makes a container match its declaration. A container that differs is replaced: the new
@@ -144,11 +154,12 @@ func (c *Driver) Put(r *resource.Container, previous resource.State) error {
 		if previous == nil && !current.isManaged() {
 			return fmt.Errorf("container %s has appeared, and the agent did not create it", r.Name)
 		}
-		state, err := c.Read(r.Name)
+		existing, err := e.readSettings(current)
 		if err != nil {
 			return err
 		}
-		diffs := resource.Differences(state, r.State(current.isRunning()))
+		r = r.Inheriting(existing)
+		diffs := resource.Differences(existing.State(true), r.State(true))
 		if len(diffs) == 0 {
 			return e.start(current)
 		}
@@ -319,7 +330,7 @@ func createOptions(r *resource.Container) client.ContainerCreateOptions {
 		}
 		host.Mounts = append(host.Mounts, mounttypes.Mount{Type: kind, Source: m.Source, Target: m.Target, ReadOnly: m.ReadOnly})
 	}
-	// The ports were validated when the declaration was parsed.
+	// The ports were validated when the declaration was parsed, or come from the runtime.
 	for _, p := range r.Ports {
 		inside, _ := network.PortFrom(uint16(p.Container), network.IPProtocol(cmp.Or(p.Protocol, "tcp")))
 		address, _ := netip.ParseAddr(p.Address)

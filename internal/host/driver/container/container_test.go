@@ -349,10 +349,17 @@ func testUnmanaged(t *testing.T, c *Driver) {
 	if err := c.Remove("aa"); err == nil || !strings.Contains(err.Error(), "the agent did not create it") {
 		t.Error(err)
 	}
-	r.Environment["A"] = "2"
 	if err := c.Put(r, nil); err == nil || !strings.Contains(err.Error(), "has appeared") {
 		t.Error(err)
 	}
+	inheriting := &resource.Container{Name: "aa", Image: "bb:1", Command: sleep, Restart: "no"}
+	inheriting.Unmanaged = inheriting.OmittedFields()
+	if err := c.Put(inheriting, resource.State{}); err != nil {
+		t.Fatal(err)
+	}
+	r.Command = sleep
+	expectContainer(t, c, r)
+	r.Environment["A"] = "2"
 	putContainer(t, c, r)
 	expectOnlyContainers(t, c, "aa", "aa.before-muster")
 	if i, err := e.inspect("aa.before-muster"); err != nil || i.State.Running {
