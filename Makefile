@@ -61,7 +61,7 @@ cluster: ## kill, pause and partition three replicas and their database during r
 site: ## run examples/site in containers, and patch, replace, restore and power off its nodes under clients; needs root and weed
 	scripts/suite run site
 
-upgrade: ## upgrade older replicas, a booter and agents one at a time under load; needs root (FROM=git revision, or absolute directory of programs)
+upgrade: ## upgrade replicas, a booter and agents of 0.1.0 one at a time under load; needs root (FROM=another git revision, or absolute directory of programs)
 	MUSTER_UPGRADE_FROM=$(FROM) scripts/suite test 'TestUpgrade(SingleServer|Replicas|Packages)'
 
 firmware: ## provision a VM with each kind of firmware, and print the time to each stage; needs root

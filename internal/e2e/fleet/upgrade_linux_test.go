@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -33,7 +34,7 @@ import (
 
 const (
 	// upgradeFrom names the older git revision, or a directory that has its four programs. The
-	// default is this source tree.
+	// default is the base of compatibility.
 	upgradeFrom = "MUSTER_UPGRADE_FROM"
 	// maxDHCPGap is below the shortest time for which firmware repeats a request.
 	maxDHCPGap = 10 * time.Second
@@ -51,13 +52,14 @@ func TestUpgradeReplicasForReal(t *testing.T) {
 	}
 }
 
-// The same with one musterd on SQLite, which afterwards goes back to the older version.
+// The same with one musterd on SQLite, which afterwards goes back to the older version with a backup.
 func TestUpgradeSingleServerForReal(t *testing.T) {
 	testbed.Part(t, "upgrade")
 	testbed.Alone(t, "it limits the pauses of the API and of DHCP")
 	if u := newUpgradeRun(t, 1); u != nil {
+		archive, passphraseFile := u.backUp()
 		u.upgradeUnderLoad(maxRestartGap)
-		u.goBack()
+		u.goBack(archive, passphraseFile)
 	}
 }
 
@@ -112,19 +114,27 @@ func migrationOverlay(t *testing.T) string {
 	return overlay
 }
 
+// baseCommit returns the base of compatibility, which CONTRIBUTING.md names.
+func baseCommit(t *testing.T) string {
+	page, err := os.ReadFile("../../../CONTRIBUTING.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	match := regexp.MustCompile("base of compatibility is commit `([0-9a-f]+)`").FindSubmatch(page)
+	if match == nil {
+		t.Fatal("CONTRIBUTING.md names no base of compatibility")
+	}
+	return string(match[1])
+}
+
 // olderPrograms returns a directory with the older programs.
 func olderPrograms(t *testing.T) string {
-	from := os.Getenv(upgradeFrom)
+	from := cmp.Or(os.Getenv(upgradeFrom), baseCommit(t))
 	if info, err := os.Stat(from); err == nil && info.IsDir() && filepath.IsAbs(from) {
 		return from
 	}
 	git := func(args ...string) string {
 		return strings.TrimSpace(hosttest.Run(t, exec.Command("git", append([]string{"-C", "../../.."}, args...)...)))
-	}
-	if from == "" {
-		bin := t.TempDir()
-		buildPrograms(t, "../../..", "0.0.0", bin)
-		return bin
 	}
 	source, bin := t.TempDir(), t.TempDir()
 	git("archive", "-o", filepath.Join(source, "source.tar"), from)
@@ -343,8 +353,17 @@ func (u *upgradeRun) upgradeAgent(m *realMachine) {
 	u.note("the agent of %s is upgraded", m.name)
 }
 
-// goBack returns a single server to the older version, with the commands of the how-to page.
-func (u *upgradeRun) goBack() {
+// backUp writes a backup of a single server.
+func (u *upgradeRun) backUp() (archive, passphraseFile string) {
+	dir := u.TempDir()
+	archive, passphraseFile = filepath.Join(dir, "muster.age"), filepath.Join(dir, "passphrase")
+	u.mustSucceed(nil, os.WriteFile(passphraseFile, []byte("a passphrase for the way back"), 0o600))
+	hosttest.Run(u.T, exec.Command("musterd", "backup", "--dir", u.replicas[0].dir, "--passphrase-file", passphraseFile, archive))
+	return archive, passphraseFile
+}
+
+// goBack returns a single server to the older version, as the how-to page says.
+func (u *upgradeRun) goBack(archive, passphraseFile string) {
 	m := u.replicas[0]
 	m.stop()
 	u.install(u.older)
@@ -355,15 +374,17 @@ func (u *upgradeRun) goBack() {
 	if u.note("the older musterd: %s", refusal); !strings.Contains(refusal, fmt.Sprint("schema version ", u.newSchema)) {
 		u.Fatalf("it did not refuse the database: %s", out)
 	}
-	script := strings.NewReplacer("/var/lib/musterd", m.dir, "schema-100", fmt.Sprint("schema-", u.oldSchema)).Replace(u.example("cp -p muster.db.schema-100"))
+	u.Cleanup(func() { os.RemoveAll(m.dir + ".upgraded") })
+	script := strings.ReplaceAll(u.example("musterd.upgraded"), "/var/lib/musterd", m.dir)
 	hosttest.Run(u.T, exec.Command("sh", "-ec", script))
+	hosttest.Run(u.T, exec.Command("musterd", "restore", "--dir", m.dir, "--passphrase-file", passphraseFile, archive))
 	m.start()
 	u.waitUntil(m.name+" is ready", m.isReady)
 	state, err := m.direct.Recovery(u.Context())
 	if u.mustSucceed(nil, err); !state.Active || u.schema(m) != u.oldSchema {
 		u.Fatalf("schema %d, and the recovery state is %+v", u.schema(m), state)
 	}
-	u.note("the older musterd runs on the saved copy, in recovery mode: %s", state.Cause)
+	u.note("the older musterd runs on the restored backup, in recovery mode: %s", state.Cause)
 	if out, err := u.cli("admin", "recovery", "resume", "--yes"); err != nil {
 		u.Fatalf("muster admin recovery resume: %v: %s", err, out)
 	}

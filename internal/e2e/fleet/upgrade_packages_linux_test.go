@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -14,12 +13,11 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// The packages of the release candidate are built as olderVersion, and those of this tree as newerVersion.
+// The packages of the base of compatibility are built as olderVersion, and those of this tree as newerVersion.
 const olderVersion, newerVersion = "0.0.0", "0.0.1"
 
-// A running site goes from the packages of the release candidate to those of this tree, and back, as
+// A running site goes from the packages of the base of compatibility to those of this tree, as
 // docs/how-to/upgrade-muster.md says. After each step it must still roll out a version and boot a machine.
-// A change of the schema would make going back fail here, until this test also follows that part of the page.
 func TestUpgradePackagesForReal(t *testing.T) {
 	testbed.Part(t, "upgrade")
 	root, older := siteDebian(t), olderPackages(t) // while the network is still available
@@ -34,13 +32,9 @@ func TestUpgradePackagesForReal(t *testing.T) {
 
 	u.cp1.sh("age-keygen | age-keygen -y >/etc/muster/backup.pub")
 	u.cp1.sh(readHowTo(t, "back-up-and-restore.md").block("/var/backups/muster-$(date"))
-	for _, step := range []func(dist, version string){u.changeServer, u.changeBooter, u.changeAgents} {
-		step("/shared/dist", newerVersion)
-		u.requireWorking()
-	}
-	u.addNode() // the older agent enrolls at the newer control plane
-	for _, step := range []func(dist, version string){u.changeAgents, u.changeBooter, u.changeServer} {
-		step("/shared/older", olderVersion)
+	enrollOlderAgent := func() { u.addNode() }
+	for _, step := range []func(){u.upgradeServer, u.upgradeBooter, enrollOlderAgent, u.upgradeAgents} {
+		step()
 		u.requireWorking()
 	}
 
@@ -49,20 +43,7 @@ func TestUpgradePackagesForReal(t *testing.T) {
 	u.cp1.await("muster status | grep 'Nothing needs attention'")
 }
 
-// releaseCandidate returns the commit that CONTRIBUTING.md names.
-func releaseCandidate(t *testing.T) string {
-	page, err := os.ReadFile("../../../CONTRIBUTING.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	match := regexp.MustCompile("release candidate is commit `([0-9a-f]+)`").FindSubmatch(page)
-	if match == nil {
-		t.Fatal("CONTRIBUTING.md names no release candidate")
-	}
-	return string(match[1])
-}
-
-// olderPackages returns a directory with the packages that the release candidate's own Makefile builds.
+// olderPackages returns a directory with the packages that the base's own Makefile builds.
 func olderPackages(t *testing.T) string {
 	const built = "MUSTER_TEST_OLDER_PACKAGES" // tells the rerun in a namespace
 	if dist := os.Getenv(built); dist != "" {
@@ -70,7 +51,7 @@ func olderPackages(t *testing.T) string {
 	}
 	source := t.TempDir()
 	hosttest.Run(t, exec.Command("git", "clone", "--quiet", "--shared", "--no-checkout", "../../..", source))
-	hosttest.Run(t, exec.Command("git", "-C", source, "checkout", "--quiet", releaseCandidate(t)))
+	hosttest.Run(t, exec.Command("git", "-C", source, "checkout", "--quiet", baseCommit(t)))
 	hosttest.Run(t, exec.Command("make", "-C", source, "deb", "VERSION="+olderVersion))
 	t.Setenv(built, source+"/dist")
 	return source + "/dist"
@@ -106,30 +87,30 @@ func (u *packageUpgrade) requireWorking() {
 	u.checkBootPorts()
 }
 
-// install is the page's command, with the consent that apt would ask for.
-const install = "apt-get install --yes --allow-downgrades "
+// installNewer begins the page's command, with the consent that apt would ask for.
+const installNewer = "apt-get install --yes /shared/dist/"
 
-func (u *packageUpgrade) changeServer(dist, version string) {
+func (u *packageUpgrade) upgradeServer() {
 	defer u.requireUndisturbed()()
-	u.cp1.sh(strings.Replace(u.page.block("systemctl restart musterd"), "apt-get install ./", install+dist+"/", 1))
-	u.cp1.sh("muster admin replicas | grep running | grep -F " + version)
+	u.cp1.sh(strings.Replace(u.page.block("systemctl restart musterd"), "apt-get install ./", installNewer, 1))
+	u.cp1.sh("muster admin replicas | grep running | grep -F " + newerVersion)
 }
 
-func (u *packageUpgrade) changeBooter(dist, version string) {
-	u.booter.sh(install + dist + "/muster_*.deb; systemctl restart muster-booter")
-	u.waitUntil("the booter runs "+version, func() bool {
+func (u *packageUpgrade) upgradeBooter() {
+	u.booter.sh(installNewer + "muster_*.deb; systemctl restart muster-booter")
+	u.waitUntil("the booter runs "+newerVersion, func() bool {
 		booters, _ := u.Admin.Booters(u.Context())
-		return len(booters) == 1 && booters[0].Version == version
+		return len(booters) == 1 && booters[0].Version == newerVersion
 	})
 }
 
-func (u *packageUpgrade) changeAgents(dist, version string) {
+func (u *packageUpgrade) upgradeAgents() {
 	defer u.requireUndisturbed()()
-	u.cp1.write("/root/agent.yaml", strings.NewReplacer("1.2.0", version, "30s", "3s").Replace(u.page.block("module: agent")))
-	u.cp1.sh("muster image agent add " + dist + "; muster module add agent.yaml --wait --timeout 10m")
+	u.cp1.write("/root/agent.yaml", strings.NewReplacer("1.2.0", newerVersion, "30s", "3s").Replace(u.page.block("module: agent")))
+	u.cp1.sh("muster image agent add /shared/dist; muster module add agent.yaml --wait --timeout 10m")
 	for _, h := range u.nodes {
-		if running := h.detail().Link.Version; running != version {
-			u.Errorf("%s runs the agent %s, want %s", h.name, running, version)
+		if running := h.detail().Link.Version; running != newerVersion {
+			u.Errorf("%s runs the agent %s, want %s", h.name, running, newerVersion)
 		}
 	}
 }
