@@ -9,6 +9,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"time"
 )
 
 // KindContainer is the kind of a Container.
@@ -17,24 +18,36 @@ const KindContainer Kind = "container"
 // StoreMount is the Store.Type of a container's writable mount. The Store.Name is the mount's source.
 const StoreMount = "mount"
 
+// The default and the maximum of Container.StopTimeout.
+const (
+	DefaultStopTimeout = 90 * time.Second
+	MaxStopTimeout     = 30 * time.Minute
+)
+
 var restartPolicies = []string{"", "no", "on-failure", "always", "unless-stopped"}
 
 // A Container is run by the machine's container runtime.
 type Container struct {
 	Name        string            `json:"name"`
 	Image       string            `json:"image"`
-	Command     []string          `json:"command,omitempty"`
-	Environment map[string]string `json:"environment,omitempty"`
-	Mounts      []Mount           `json:"mounts,omitempty"`
-	Ports       []Port            `json:"ports,omitempty"`
+	Command     []string          `json:"command,omitzero"`
+	Environment map[string]string `json:"environment,omitzero"`
+	Mounts      []Mount           `json:"mounts,omitzero"`
+	Ports       []Port            `json:"ports,omitzero"`
 	Network     string            `json:"network,omitempty"` // default: the runtime's default network
 	Restart     string            `json:"restart,omitempty"` // no, on-failure, always (default) or unless-stopped
 	User        string            `json:"user,omitempty"`    // USER or USER:GROUP inside the container; default: the image's
 	PID         string            `json:"pid,omitempty"`     // "host" shares the machine's process namespace
+	// StopTimeout is how long the container has to exit before it is killed, such as "5m". It is rounded up
+	// to whole seconds. The default is DefaultStopTimeout.
+	StopTimeout string `json:"stop_timeout,omitempty"`
 	// Registry holds the credentials for pulling Image. By default the agent uses the credentials
 	// that docker login or podman login saved for root.
 	Registry  *RegistryLogin `json:"registry,omitempty"`
 	RestartOn []Ref          `json:"restart_on,omitempty"`
+	// Unmanaged names the State fields of the settings that an adopted container keeps, because its
+	// declaration omits them. The agent fills this field in, and it is neither sent nor saved.
+	Unmanaged []string `json:"-"`
 }
 
 // A RegistryLogin is an account at an image's registry.
@@ -84,6 +97,7 @@ func (c *Container) cloneInto(r *Resource) {
 	clone.Ports = slices.Clone(c.Ports)
 	clone.Registry = clonePointer(c.Registry)
 	clone.RestartOn = slices.Clone(c.RestartOn)
+	clone.Unmanaged = slices.Clone(c.Unmanaged)
 	r.Container = &clone
 }
 
@@ -137,6 +151,11 @@ func (c *Container) State(running bool) State {
 	for i := range mounts {
 		mounts[i].Disposable = false // only the planner uses this flag, so the runtime never reports it
 	}
+	// The default timeout is left out, so that a container that was created without one is not replaced.
+	stopTimeout := ""
+	if c.StopTimeout != "" {
+		stopTimeout = c.StopDuration().String()
+	}
 	return State{
 		FieldImage:       imageName(c.Image),
 		FieldCommand:     formatList(c.Command),
@@ -147,8 +166,58 @@ func (c *Container) State(running bool) State {
 		FieldRestart:     cmp.Or(c.Restart, "always"),
 		FieldUser:        c.User,
 		FieldPID:         c.PID,
+		FieldStopTimeout: stopTimeout,
 		FieldRunning:     YesNo(running),
 	}
+}
+
+// OmittedFields returns the State fields of the settings that c leaves out. An empty list is not left out.
+func (c *Container) OmittedFields() (fields []string) {
+	for field, isOmitted := range map[string]bool{
+		FieldCommand:     c.Command == nil,
+		FieldEnvironment: c.Environment == nil,
+		FieldMounts:      c.Mounts == nil,
+		FieldPorts:       c.Ports == nil,
+		FieldNetwork:     c.Network == "",
+		FieldUser:        c.User == "",
+		FieldPID:         c.PID == "",
+	} {
+		if isOmitted {
+			fields = append(fields, field)
+		}
+	}
+	slices.Sort(fields)
+	return fields
+}
+
+// Inheriting returns a copy of c that has the settings of existing for the fields in c.Unmanaged.
+func (c Container) Inheriting(existing *Container) *Container {
+	for _, field := range c.Unmanaged {
+		switch field {
+		case FieldCommand:
+			c.Command = existing.Command
+		case FieldEnvironment:
+			c.Environment = existing.Environment
+		case FieldMounts:
+			c.Mounts = existing.Mounts
+		case FieldPorts:
+			c.Ports = existing.Ports
+		case FieldNetwork:
+			c.Network = existing.Network
+		case FieldUser:
+			c.User = existing.User
+		case FieldPID:
+			c.PID = existing.PID
+		}
+	}
+	return &c
+}
+
+// StopDuration returns StopTimeout or its default, in whole seconds.
+func (c *Container) StopDuration() time.Duration {
+	d, _ := time.ParseDuration(c.StopTimeout) // validated when parsed
+	roundedUp := (d + time.Second - 1).Truncate(time.Second)
+	return cmp.Or(roundedUp, DefaultStopTimeout)
 }
 
 // sortedPorts returns a sorted copy of the ports, with protocols and addresses in canonical form.
@@ -207,6 +276,9 @@ func (c *Container) validate(_ scope, report reportFunc) {
 	}
 	if l := c.Registry; l != nil && (l.Username == "" || !isCleanAbsolute(l.PasswordFile)) {
 		report("registry", "needs a username, and an absolute path in password_file")
+	}
+	if c.StopTimeout != "" {
+		checkDuration(c.StopTimeout, MaxStopTimeout, "stop_timeout", report)
 	}
 	if !slices.Contains(restartPolicies, c.Restart) {
 		report("restart", "must be one of %s, not %q", strings.Join(restartPolicies[1:], ", "), c.Restart)

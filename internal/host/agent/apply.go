@@ -445,6 +445,9 @@ func (a *applier) claimResource(r *resource.Resource) (o resource.Owned, owned b
 	}
 
 	current, err := a.machine.Read(r.Ref())
+	if r.KeepsContent() {
+		o.Unmanaged = resource.State{resource.FieldContent: contentOf(current)}
+	}
 	switch {
 	case err != nil:
 		return o, false, err
@@ -460,6 +463,7 @@ func (a *applier) claimResource(r *resource.Resource) (o resource.Owned, owned b
 		o.Origin, o.Found = resource.OriginAdopted, current
 		o.Pending = false
 		_, o.Applied = keepUndeclaredPermissions(r, resource.Owned{Origin: o.Origin}, current, want)
+		_, o.Applied = keepUndeclaredSettings(r, resource.Owned{Origin: o.Origin}, o.Applied)
 		o.Conflict = !current.Satisfies(o.Applied)
 		if o.Conflict {
 			o.Applied = current // nothing has been applied yet
@@ -469,7 +473,7 @@ func (a *applier) claimResource(r *resource.Resource) (o resource.Owned, owned b
 			o.RestartDigest, o.ReloadDigest = earlier.RestartDigest, earlier.ReloadDigest
 			o.WasAutomatic = earlier.WasAutomatic
 		}
-		if a.DryRun || r.Path() == "" {
+		if a.DryRun || r.Path() == "" || r.KeepsContent() {
 			return o, true, nil
 		}
 		o.Original, err = a.machine.Backup(r.Ref())

@@ -48,6 +48,7 @@ type Driver struct {
 	pulled   pulledImages
 	cached   *engine
 	firewall firewall
+	shutdown shutdown
 }
 
 // New returns a driver for an agent with the given state directory. It connects to the runtime
@@ -57,6 +58,7 @@ func New(stateDir string) *Driver {
 		sockets:  engineSockets,
 		pulled:   pulledImages(filepath.Join(stateDir, "pulled-images")),
 		firewall: firewall{dir: "/run", list: listRules},
+		shutdown: shutdown{dir: "/run/systemd", run: runSystemdTool},
 	}
 }
 
@@ -110,15 +112,11 @@ func (c *Driver) Read(name string) (resource.State, error) {
 	if i == nil {
 		return nil, nil
 	}
-	// A container that the agent did not create has no label that lists its declared settings. The
-	// image's defaults are needed instead, to tell them from the container's own settings.
-	var config imageConfig
-	if !i.isManaged() {
-		if config, _, err = e.inspectImage(i.Image); err != nil {
-			return nil, fmt.Errorf("cannot inspect the image of container %s: %w", name, err)
-		}
+	settings, err := e.readSettings(i)
+	if err != nil {
+		return nil, err
 	}
-	state := i.asDeclared(config).State(i.isRunning())
+	state := settings.State(i.isRunning())
 	if i.isRunning() {
 		state[resource.FieldInstance] = i.instance()
 	} else if s := i.State; s.Running || s.Paused || s.Restarting {
@@ -130,6 +128,20 @@ func (c *Driver) Read(name string) (resource.State, error) {
 		state[resource.FieldFailure] = lostRulesReason
 	}
 	return state, nil
+}
+
+// readSettings returns the declaration that would create the container.
+func (e *engine) readSettings(i *containerInfo) (*resource.Container, error) {
+	if i.isManaged() {
+		return i.asDeclared(imageConfig{}), nil
+	}
+	// A container that the agent did not create has no label that lists its declared settings. The
+	// image's defaults are needed instead, to tell them from the container's own settings.
+	config, _, err := e.inspectImage(i.Image)
+	if err != nil {
+		return nil, fmt.Errorf("cannot inspect the image of container %s: %w", i.name(), err)
+	}
+	return i.asDeclared(config), nil
 }
 
 // Put makes a container match its declaration. A container that differs is replaced: the new
@@ -151,11 +163,12 @@ func (c *Driver) Put(r *resource.Container, previous resource.State) error {
 		if previous == nil && !current.isManaged() {
 			return fmt.Errorf("container %s has appeared, and the agent did not create it", r.Name)
 		}
-		state, err := c.Read(r.Name)
+		existing, err := e.readSettings(current)
 		if err != nil {
 			return err
 		}
-		diffs := resource.Differences(state, r.State(current.isRunning()))
+		r = r.Inheriting(existing)
+		diffs := resource.Differences(existing.State(true), r.State(true))
 		if len(diffs) == 0 {
 			return e.start(current)
 		}
@@ -241,7 +254,7 @@ func (e *engine) replace(r *resource.Container, current *containerInfo) error {
 	if created == nil {
 		return errors.New("the new container disappeared before it was started")
 	}
-	if err := e.swapContainers(r.Name, current, created); err != nil {
+	if err := e.swapContainers(r, current, created); err != nil {
 		if undoErr := e.undoSwap(r.Name, current, created); undoErr != nil {
 			return fmt.Errorf("%w; restoring the previous container %s also failed: %w", err, current.name(), undoErr)
 		}
@@ -266,14 +279,16 @@ func (e *engine) undoSwap(name string, previous, created *containerInfo) error {
 }
 
 // swapContainers stops the current container, and starts the newly created container under its name.
-func (e *engine) swapContainers(name string, current, created *containerInfo) error {
-	if err := e.stop(current); err != nil {
+func (e *engine) swapContainers(r *resource.Container, current, created *containerInfo) error {
+	// A timeout that has just been raised already applies to the container that is replaced.
+	timeout := max(r.StopDuration(), current.stopTimeout(r.StopDuration()))
+	if err := e.stopWithin(current, timeout); err != nil {
 		return err
 	}
-	if err := e.rename(current, name+oldSuffix); err != nil {
+	if err := e.rename(current, r.Name+oldSuffix); err != nil {
 		return err
 	}
-	if err := e.rename(created, name); err != nil {
+	if err := e.rename(created, r.Name); err != nil {
 		return err
 	}
 	return e.start(created)
@@ -298,13 +313,14 @@ func (e *engine) disposeReplaced(former *containerInfo, name string) error {
 // createOptions converts a declared container to a runtime request.
 func createOptions(r *resource.Container) client.ContainerCreateOptions {
 	variables := slices.Sorted(maps.Keys(r.Environment))
-	label, _ := json.Marshal(declaredSettings{Command: len(r.Command) > 0, User: r.User != "", Environment: variables})
+	label, _ := json.Marshal(declaredSettings{Command: len(r.Command) > 0, User: r.User != "", Environment: variables, StopTimeout: r.StopTimeout})
 	config := &container.Config{
 		Image:        r.Image,
 		Cmd:          r.Command,
 		User:         r.User,
 		Labels:       map[string]string{declaredLabel: string(label)},
 		ExposedPorts: network.PortSet{},
+		StopTimeout:  inSeconds(r.StopDuration()), // for when the runtime stops the container by itself
 	}
 	for _, name := range variables {
 		config.Env = append(config.Env, name+"="+r.Environment[name])
@@ -323,7 +339,7 @@ func createOptions(r *resource.Container) client.ContainerCreateOptions {
 		}
 		host.Mounts = append(host.Mounts, mounttypes.Mount{Type: kind, Source: m.Source, Target: m.Target, ReadOnly: m.ReadOnly})
 	}
-	// The ports were validated when the declaration was parsed.
+	// The ports were validated when the declaration was parsed, or come from the runtime.
 	for _, p := range r.Ports {
 		inside, _ := network.PortFrom(uint16(p.Container), network.IPProtocol(cmp.Or(p.Protocol, "tcp")))
 		address, _ := netip.ParseAddr(p.Address)
@@ -398,8 +414,17 @@ func (e *engine) exitStatus(i *containerInfo) int {
 	return i.State.ExitCode
 }
 
+func inSeconds(d time.Duration) *int { return new(int(d / time.Second)) }
+
 func (e *engine) stop(i *containerInfo) error {
-	if _, err := callEngine(e.api.ContainerStop, i.ID, client.ContainerStopOptions{Timeout: new(stopGrace)}); err != nil {
+	return e.stopWithin(i, i.stopTimeout(resource.DefaultStopTimeout))
+}
+
+// stopWithin tells a container to exit, and kills it after the timeout.
+func (e *engine) stopWithin(i *containerInfo, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout+engineTimeout)
+	defer cancel()
+	if _, err := e.api.ContainerStop(ctx, i.ID, client.ContainerStopOptions{Timeout: inSeconds(timeout)}); err != nil {
 		return fmt.Errorf("cannot stop container %s: %w", i.name(), err)
 	}
 	return nil
@@ -456,7 +481,10 @@ func (c *Driver) Restart(name string) error {
 	if i == nil {
 		return fmt.Errorf("container %s does not exist", name)
 	}
-	if _, err := callEngine(e.api.ContainerRestart, i.ID, client.ContainerRestartOptions{Timeout: new(stopGrace)}); err != nil {
+	timeout := i.stopTimeout(resource.DefaultStopTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout+engineTimeout)
+	defer cancel()
+	if _, err := e.api.ContainerRestart(ctx, i.ID, client.ContainerRestartOptions{Timeout: inSeconds(timeout)}); err != nil {
 		return fmt.Errorf("container %s failed to restart: %w", name, err)
 	}
 	return e.watchStart(i)

@@ -42,6 +42,7 @@ func TestContainersForReal(t *testing.T) {
 			t.Run("rolled back", func(t *testing.T) { testRolledBack(t, c) })
 			t.Run("unmanaged", func(t *testing.T) { testUnmanaged(t, c) })
 			t.Run("stopped", func(t *testing.T) { testStopped(t, c, name == "docker") })
+			t.Run("stop timeout", func(t *testing.T) { testStopTimeout(t, c) })
 			t.Run("paused", func(t *testing.T) { testPaused(t, c) })
 			t.Run("logs", func(t *testing.T) { testLogs(t, c) })
 			t.Run("interrupted", func(t *testing.T) { testInterrupted(t, c) })
@@ -348,10 +349,17 @@ func testUnmanaged(t *testing.T, c *Driver) {
 	if err := c.Remove("aa"); err == nil || !strings.Contains(err.Error(), "the agent did not create it") {
 		t.Error(err)
 	}
-	r.Environment["A"] = "2"
 	if err := c.Put(r, nil); err == nil || !strings.Contains(err.Error(), "has appeared") {
 		t.Error(err)
 	}
+	inheriting := &resource.Container{Name: "aa", Image: "bb:1", Command: sleep, Restart: "no"}
+	inheriting.Unmanaged = inheriting.OmittedFields()
+	if err := c.Put(inheriting, resource.State{}); err != nil {
+		t.Fatal(err)
+	}
+	r.Command = sleep
+	expectContainer(t, c, r)
+	r.Environment["A"] = "2"
 	putContainer(t, c, r)
 	expectOnlyContainers(t, c, "aa", "aa.before-muster")
 	if i, err := e.inspect("aa.before-muster"); err != nil || i.State.Running {

@@ -24,9 +24,6 @@ const (
 	pullTimeout   = 30 * time.Minute
 	// listTimeout is short, because the agent's main loop waits for the list in its inventory.
 	listTimeout = 5 * time.Second
-	// stopGrace is the number of seconds that a container has to exit before it is
-	// killed.
-	stopGrace = 10
 )
 
 // An engine is a client for a container runtime: Docker, or Podman through its
