@@ -223,7 +223,7 @@ func NewResources(c Config) (*Resources, error) {
 		members:    storage.NewMemberDriver(c.Pools),
 		services:   systemd.New().StopWith(ctx),
 		containers: container.New(stateDir).StopWith(ctx),
-		packages:   cmp.Or(c.Packages, packages.New()),
+		packages:   cmp.Or(c.Packages, packages.New().CancelWith(ctx)),
 		accounts:   accounts.New(c.Originals, users, groups),
 		guests:     &vmDriver{Host: c.Guests, ctx: ctx},
 		users:      users,
