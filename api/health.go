@@ -71,9 +71,9 @@ type NodeStatus struct {
 	FailedResources int              `json:"failed_resources,omitempty"`
 	// Reverted says which changes the agent has reverted and why. It is empty if there are none.
 	Reverted string `json:"reverted,omitempty"`
-	// Unenforced is the first resource whose drift the agent has stopped correcting. Unreleased is
-	// the first resource that the agent cannot remove or stop.
-	Unenforced resource.Ref `json:"unenforced,omitempty"`
+	// RecurringDrift is the first resource that something outside muster keeps changing.
+	RecurringDrift resource.Ref `json:"recurring_drift,omitempty"`
+	// Unreleased is the first resource that the agent cannot remove or stop.
 	Unreleased resource.Ref `json:"unreleased,omitempty"`
 	// Withheld is the first user account that has less access than the declaration in effect gives
 	// it. The agent withholds that access because a later change has revoked it.

@@ -8,7 +8,7 @@ type CommandKind string
 
 const (
 	// CommandReportNow makes the agent apply its declaration and report the result. The agent also
-	// corrects the drift that it had stopped correcting, and retries the changes that it had reverted.
+	// starts its count of recurring drift over, and retries the changes that it had reverted.
 	CommandReportNow CommandKind = "report_now"
 	CommandRetire    CommandKind = "retire" // remove all managed resources, then delete the node identity
 	CommandRekey     CommandKind = "rekey"  // generate a new key pair and get a new agent key

@@ -1,7 +1,6 @@
 package resource
 
 import (
-	"regexp"
 	"slices"
 	"strings"
 )
@@ -75,19 +74,6 @@ func (r *Resource) Access(module string) []Access {
 		}
 	}
 	return all
-}
-
-// accessPaths matches the paths that decide who may log in or become root.
-var accessPaths = regexp.MustCompile(`authorized_(keys|principals)|/\.ssh(/|$)|/\.k5login$|/etc/(ssh|dropbear|sudoers|doas|pam\.|security|polkit-1)`)
-
-// ControlsAccess reports whether tampering with r on the machine could give someone access: r is an
-// account, contains a secret or SSH public keys, or configures logins.
-func (r *Resource) ControlsAccess() bool {
-	const publicKeyStart = " AAAA" // an SSH public key starts with three zero bytes, which are AAAA in base64
-	if r.File != nil && strings.Contains(r.File.Content+r.File.Template, publicKeyStart) {
-		return true
-	}
-	return r.Kind().IsAccount() || r.IsSecret() || accessPaths.MatchString(r.Path())
 }
 
 // keyIdentity returns the hash of a line of authorized_keys without its comment.

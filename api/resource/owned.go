@@ -69,11 +69,9 @@ type Owned struct {
 	// Exclusive is a copy of Resource.Exclusive: another node may take the workload over, so the
 	// agent must stop the workload once it is no longer declared.
 	Exclusive bool `json:"exclusive,omitempty"`
-	// RevertCount counts how often the agent has undone the same change, made to the resource by
-	// a person or another program. Drift is the hash of the state that this change produces, and
-	// RevertedAt is when the agent last undid the change.
+	// RevertCount counts how often the agent has recently undone a change that a person or another
+	// program made to the resource. RevertedAt is when it last did.
 	RevertCount int        `json:"undone,omitempty"`
-	Drift       string     `json:"drift,omitempty"`
 	RevertedAt  *time.Time `json:"undone_at,omitempty"`
 	// Root identifies the root file system in which the resource was last applied. It is
 	// empty on a machine that does not boot from an image.

@@ -65,6 +65,6 @@ func (o Owned) WithHiddenHashes() Owned {
 			state[field] = hideHashes(v)
 		}
 	}
-	o.Drift, o.RestartDigest, o.ReloadDigest = "", "", ""
+	o.RestartDigest, o.ReloadDigest = "", ""
 	return o
 }

@@ -77,7 +77,7 @@ type Line struct {
 	// Drift means that the resource matched its declaration and was then changed
 	// outside muster.
 	Drift bool `json:"drift,omitempty"`
-	// RecurringDrift means that the same drift came back after the agent reverted it.
+	// RecurringDrift means that the agent has recently had to correct drift of the resource more than once.
 	RecurringDrift bool `json:"fought,omitempty"`
 	// Withheld marks a user whose declared account, SSH key or group membership the agent has left
 	// out, because a later change revoked that access.
@@ -99,11 +99,8 @@ func (l Line) Released() bool {
 	return l.Outcome != OutcomeUnknown && slices.Contains(releases, l.Action)
 }
 
-// IsUnenforced reports whether the agent has stopped correcting a recurring change to the resource.
-func (l Line) IsUnenforced() bool { return l.RecurringDrift && l.Outcome == OutcomeKept }
-
 // RetryCommand returns the command, without "muster", that makes a node's agent retry the changes
-// that it has reverted, and resume correcting the resources whose drift kept coming back.
+// that it has reverted, and start its count of recurring drift over.
 func RetryCommand(node string) string { return "machine config report " + node + " --now" }
 
 // GiveUpCommand returns the command, without "muster", that makes a node's agent forget a resource

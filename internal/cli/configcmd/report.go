@@ -36,8 +36,8 @@ are ok are only counted. The others are listed with one of these outcomes:
 Admins and full keys also see the last log lines of a failed service or container.
 
 With --now, the agent applies the declaration again and the command waits for the
-new report. That also enforces the resources that the agent had stopped correcting.
-Every change that it had reverted is then tried again, within the disruption budget.
+new report. That also clears the warning about recurring drift, unless it has recurred.
+Every change that the agent had reverted is then tried again, within the disruption budget.
 
 --briefing lists every resource as ok, kept, unknown or failed, like "muster-host
 briefing" on the machine. Its JSON format is stable.

@@ -178,7 +178,7 @@ var nodeActions = []machineAction{
 		api.CommandReportNow,
 		"machine config report --now",
 		"The agent applies its declaration again and reports the result. "+
-			"It enforces what it had stopped correcting, and every change that it had reverted is tried again.",
+			"Every change that it had reverted is tried again.",
 	),
 	{
 		action: action{

@@ -47,8 +47,8 @@ func addReports(s api.NodeStatus, n *planning.FleetNode) api.NodeStatus {
 		if l.Withheld && s.Withheld == "" {
 			s.Withheld = l.Ref
 		}
-		if l.IsUnenforced() && s.Unenforced == "" {
-			s.Unenforced = l.Ref
+		if l.RecurringDrift && s.RecurringDrift == "" {
+			s.RecurringDrift = l.Ref
 		}
 		if l.CanGiveUp && s.Unreleased == "" {
 			s.Unreleased = l.Ref

@@ -34,10 +34,10 @@ func Reverted(node, reason string) string {
 }
 
 // Remedies returns advice, with a command, for each problem in a node's report that needs an operator: a
-// change that the agent has reverted and will not retry by itself, a resource that keeps changing so
-// that the agent has stopped correcting it, or a resource that the agent cannot remove or stop.
+// change that the agent has reverted and will not retry by itself, or a resource that the agent
+// cannot remove or stop.
 func Remedies(node string, r resource.Report) (all []string) {
-	if slices.ContainsFunc(r.Reverts, resource.Revert.IsStanding) || slices.ContainsFunc(r.Lines, resource.Line.IsUnenforced) {
+	if slices.ContainsFunc(r.Reverts, resource.Revert.IsStanding) {
 		all = append(all, "to try again: muster "+resource.RetryCommand(node))
 	}
 	for _, l := range r.Lines {

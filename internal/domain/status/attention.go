@@ -220,15 +220,16 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 		message := fmt.Sprintf("its agent cannot confirm that %s is removed or stopped; repair the cause, which "+
 			"muster machine config report shows, or give it up", status.Unreleased)
 		l.add(api.AttentionApplyFailed, node, message, resource.GiveUpCommand(name, status.Unreleased))
-	case status.Unenforced != "" && status.Outcome == resource.OutcomeKept:
-		message := fmt.Sprintf("something keeps changing %s, and its agent has stopped correcting that", status.Unenforced)
-		l.add(api.AttentionApplyFailed, node, message, resource.RetryCommand(name))
 	case status.Outcome != "" && status.Outcome != resource.OutcomeOK && status.Outcome != resource.OutcomeChanged:
 		message := "last apply: " + string(status.Outcome)
 		if status.Cause != "" {
 			message += " (" + string(status.Cause) + ")"
 		}
 		l.add(api.AttentionApplyFailed, node, message, "machine config report "+name)
+	}
+	if status.RecurringDrift != "" {
+		message := fmt.Sprintf("something outside muster keeps changing %s; find and stop it, and then apply again", status.RecurringDrift)
+		l.add(api.AttentionApplyFailed, node, message, resource.RetryCommand(name))
 	}
 	if status.Withheld != "" {
 		message := fmt.Sprintf("its declaration gives %s access that a later change revoked, so the agent withholds it; "+

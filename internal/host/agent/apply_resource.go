@@ -6,18 +6,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"muster.internal/api/resource"
-	"muster.internal/internal/domain/clock"
-)
-
-const (
-	// maxDriftReverts is how many times the agent reverts the same external change.
-	// After that it reports the change and leaves it in place.
-	maxDriftReverts = 2
-	// driftResetAfter is how long after the last revert the count of reverts starts over.
-	driftResetAfter = 24 * time.Hour
 )
 
 // agentService is the agent's own service.
@@ -214,6 +204,7 @@ func (a *applier) applyUnchanged(r *resource.Resource, o resource.Owned, current
 			markCrashed(&line, failure)
 		}
 	}
+	a.recallDrift(&o, &line)
 	if sameEntry(o, before) {
 		return line, nil
 	}
@@ -226,6 +217,7 @@ func sameEntry(x, y resource.Owned) bool {
 	return x.Root == y.Root &&
 		x.Pending == y.Pending &&
 		x.Halted == y.Halted &&
+		x.RevertCount == y.RevertCount &&
 		x.Local == y.Local &&
 		maps.Equal(x.Applied, y.Applied) &&
 		x.Position == y.Position &&
@@ -292,11 +284,7 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 			markCrashed(&line, current[resource.FieldFailure]+"; the agent starts it again")
 			line.Action = resource.LineStarted
 		} else if r.VM == nil {
-			line.Drift = true
-			leaveDrift := a.recordDrift(r, &o, &line, current)
-			if leaveDrift {
-				return line, nil
-			}
+			a.recordDrift(&o, &line)
 		}
 	}
 
@@ -373,8 +361,7 @@ func (a *applier) expectsDifference(r *resource.Resource, o resource.Owned, want
 	case o.Pending, o.Halted, r.IsStorage():
 		return true
 	case r.Network != nil:
-		// The network also differs after a lost link or a failed change. If that counted as drift,
-		// the agent would stop correcting it after a few attempts.
+		// The network also differs after a lost link or a failed change.
 		return true
 	case !maps.Equal(o.Applied, want):
 		return true // the declaration has changed
@@ -444,7 +431,7 @@ func (a *applier) moveToRoot(o *resource.Owned) bool {
 		return false
 	}
 	o.Root = a.Root
-	o.Drift, o.RevertCount, o.RevertedAt = "", 0, nil
+	o.RevertCount, o.RevertedAt = 0, nil
 	return true
 }
 
@@ -467,39 +454,6 @@ func (a *applier) change(r *resource.Resource, current resource.State) error {
 		return a.machine.Create(r, text)
 	}
 	return a.machine.Update(r, text, current)
-}
-
-// recordDrift counts an external change to a managed resource in its ledger entry o, explains it in
-// the given report line, and reports whether to leave the change in place.
-// The same change is reverted twice and after that only reported, so that two tools do not fight
-// forever. A change to a resource that controls logins is always reverted, because it may come from
-// an intruder.
-func (a *applier) recordDrift(r *resource.Resource, o *resource.Owned, line *resource.Line, current resource.State) (leave bool) {
-	now := a.machine.Now()
-	driftHash := resource.Hash(formatDifferences(resource.Differences(current, o.Applied)))
-	if o.Drift != driftHash || o.RevertedAt == nil || clock.Since(*o.RevertedAt, now) > driftResetAfter {
-		o.Drift, o.RevertCount = driftHash, 0
-	}
-	line.Reason = "changed outside muster since it was last applied"
-	isRequested := a.Local || a.Trigger == resource.TriggerRequested
-	if o.RevertCount >= maxDriftReverts && !isRequested && !r.ControlsAccess() {
-		line.Outcome, line.Action = resource.OutcomeKept, ""
-		line.RecurringDrift = true
-		line.Reason = fmt.Sprintf("the same external change keeps recurring; the agent reverted it %d times and now leaves it. "+
-			"Find its source (another configuration tool?). To enforce this resource again, run `muster %s`",
-			o.RevertCount, resource.RetryCommand("MACHINE"))
-		return true
-	}
-	o.RevertCount++
-	o.RevertedAt = &now
-	line.RecurringDrift = o.RevertCount > 1
-	if line.RecurringDrift {
-		line.Reason = fmt.Sprintf("the same external change recurred after the agent reverted it; reverted %d times so far", o.RevertCount)
-	}
-	if a.Trigger == resource.TriggerRequested && o.RevertCount > maxDriftReverts {
-		o.RevertCount = 1 // after an operator's request, periodic applies resume reverting the change
-	}
-	return false
 }
 
 // applyAction runs an action that is not done yet. The action's "unless" check says whether it is
@@ -570,7 +524,7 @@ func (a *applier) applyAction(r *resource.Resource) (resource.Line, error) {
 }
 
 // formatDifferences formats differences on one line. The agent stores hashes of this
-// text in its ledger entries (the trigger digests and Drift), so changing the wording would
+// text in its ledger entries (the trigger digests), so changing the wording would
 // restart services after an agent upgrade.
 func formatDifferences(all []resource.Difference) string {
 	b := new(strings.Builder)

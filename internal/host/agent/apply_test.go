@@ -246,40 +246,30 @@ func TestResolveDeclared(t *testing.T) {
 	}
 }
 
-// The same external change is reverted twice and then left. A different change is
-// reverted again, and a local apply resumes enforcement.
+// Drift counts as recurring only within a day of the last correction.
 func TestDrift(t *testing.T) {
 	m := newFake()
 	l := newLedger(m.powerSupply)
 	text := `{"resources":[{"file":{"path":"/etc/a","content":"ours"}}]}`
 	apply(t, m, l, text)
-	change := func(content string) {
-		m.resources["file:/etc/a"]["content"] = resource.Hash(content)
-		m.now = m.now.Add(10 * time.Minute)
-	}
-	for _, c := range []struct{ by, want string }{
-		{"puppet", "changed file:/etc/a updated drift"},
-		{"puppet", "changed file:/etc/a updated drift fought"},
-		{"puppet", "kept file:/etc/a drift fought"},
-		{"puppet", "kept file:/etc/a drift fought"},
-		{"a person", "changed file:/etc/a updated drift"},
+	for i, step := range []struct {
+		after       time.Duration
+		isDifferent bool
+		want        string
+	}{
+		{time.Hour, true, "changed file:/etc/a updated drift"},
+		{time.Hour, true, "changed file:/etc/a updated drift fought"},
+		{23 * time.Hour, false, "ok file:/etc/a fought"},
+		{2 * time.Hour, false, "ok file:/etc/a"},
+		{time.Hour, true, "changed file:/etc/a updated drift"},
 	} {
-		change(c.by)
-		if got := summarize(apply(t, m, l, text)); got != c.want {
-			t.Errorf("after %s: got %s, want %s", c.by, got, c.want)
+		m.now = m.now.Add(step.after)
+		if step.isDifferent {
+			m.resources["file:/etc/a"]["content"] = resource.Hash("theirs")
 		}
-	}
-	change("a person")
-	apply(t, m, l, text)
-	change("a person")
-	apply(t, m, l, text)
-	if got := summarize(apply(t, m, l, text, local)); got != "changed file:/etc/a updated drift fought" {
-		t.Error(got)
-	}
-	m.now = m.now.Add(25 * time.Hour)
-	change("a person")
-	if got := summarize(apply(t, m, l, text)); got != "changed file:/etc/a updated drift" {
-		t.Errorf("a day later: %s", got)
+		if got := summarize(apply(t, m, l, text)); got != step.want {
+			t.Errorf("step %d: got %s, want %s", i, got, step.want)
+		}
 	}
 }
 

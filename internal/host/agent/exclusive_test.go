@@ -33,7 +33,7 @@ func TestExclusiveWorkloadsWaitAfterBoot(t *testing.T) {
 	if policy := m.resources[job][resource.FieldRestart]; policy != "no" {
 		t.Fatalf("the runtime would start the container at boot: its restart policy is %s", policy)
 	}
-	for boot := range 2 * (maxDriftReverts + 1) {
+	for boot := range 4 {
 		m.resources[cron][resource.FieldRunning], m.resources[job][resource.FieldRunning] = resource.No, resource.No
 		trigger := triggerStart
 		if partitioned := boot%2 == 0; partitioned {

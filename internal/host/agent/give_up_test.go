@@ -293,35 +293,3 @@ func TestRetirementReleasesNetworkAfterItsReport(t *testing.T) {
 	r = apply(t, m, l, noResources, func(w *Work) { w.Trigger = triggerLeave })
 	expect(t, r, "changed", "changed service:links.service stopped", "changed file:/etc/systemd/network/20-bond0.netdev removed")
 }
-
-func TestRecurringDrift(t *testing.T) {
-	for text, isAccess := range map[string]bool{
-		`{"user":{"name":"ops","ssh_keys":[]}}`:                       true,
-		`{"user":{"name":"ops","groups":["adm"]}}`:                    true,
-		`{"file":{"path":"/root/.ssh/authorized_keys"}}`:              true,
-		`{"file":{"path":"/etc/sudoers.d/ops"}}`:                      true,
-		`{"file":{"path":"/etc/ssh/sshd_config"}}`:                    true,
-		`{"file":{"path":"/srv/keys","content":"` + formerKey + `"}}`: true,
-		`{"file":{"path":"/etc/motd"}}`:                               false,
-		`{"service":{"name":"web"}}`:                                  false,
-	} {
-		m := newFake()
-		l := newLedger(m.powerSupply)
-		text = `{"resources":[` + text + `]}`
-		ref := apply(t, m, l, text).Lines[0].Ref
-		corrects := func(trigger string) bool {
-			for _, field := range []string{resource.FieldContent, resource.FieldSSHKeys, resource.FieldGroups, resource.FieldRunning} {
-				m.resources[ref][field] = "other"
-			}
-			return apply(t, m, l, text, func(w *Work) { w.Trigger = trigger }).Outcome == resource.OutcomeChanged
-		}
-		for i := range 5 {
-			if got, want := corrects(triggerTimer), isAccess || i < maxDriftReverts; got != want {
-				t.Errorf("%s, change %d: corrected = %t, want %t", text, i+1, got, want)
-			}
-		}
-		if !corrects(resource.TriggerRequested) || !corrects(triggerTimer) {
-			t.Errorf("%s is not enforced again on request", text)
-		}
-	}
-}
