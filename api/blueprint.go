@@ -149,6 +149,9 @@ type BlueprintPlacement struct {
 	// replica may start without data; every other replica joins an existing one. If the module uses
 	// placement.first, the mark is cleared once the replica has been up.
 	First bool `json:"first,omitempty"`
+	// Unasked is set once the node's declaration says that the placement starts after a boot without
+	// asking the control plane. Declarations from before version 0.2.0 do not say so.
+	Unasked bool `json:"unasked,omitempty"`
 	// Disk is the ID of the disk that holds the placement's durable data. Transient is the ID of
 	// the disk for data that the placement can afford to lose. The agent finds the two disks by
 	// DiskIdentity and TransientIdentity; see Disk.Identity.

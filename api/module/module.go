@@ -263,12 +263,14 @@ func (m *Module) StartsFirst() bool { return m.Moves == Live || !m.IsExclusive()
 // AsksAtBoot reports whether, after a node boots, a placement of m stays stopped until the agent has
 // heard from the control plane. A placement that must never run beside its replacement (see
 // IsExclusive) waits, because it may have been replaced while its node was down.
-func (m *Module) AsksAtBoot() bool {
-	// Confirm marks a module whose changes can cut the node off from the control plane. If a pinned
-	// module of that kind provides the connection, waiting for the control plane would never end. So
-	// the module waits only if it sets Moves explicitly.
-	mayProvideConnection := len(m.Place.Pinned) > 0 && m.Confirm != "" && m.Moves == ""
-	return m.IsExclusive() && !mayProvideConnection
+func (m *Module) AsksAtBoot() bool { return m.IsExclusive() && !m.StartsUnasked() }
+
+// StartsUnasked reports whether a placement of m starts after a boot without an answer from the control
+// plane, although m is exclusive. A pinned module is its node's own work, and moves only if an operator
+// pins it elsewhere. It waits only if it sets Moves, or runs a guest. m may be nil.
+func (m *Module) StartsUnasked() bool {
+	isPinnedSingleton := m.IsExclusive() && len(m.Place.Pinned) > 0
+	return isPinnedSingleton && m.Moves == "" && m.Guest() == nil
 }
 
 // Surges reports whether a new version starts new replicas before the old ones stop, instead of

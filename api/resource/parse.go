@@ -84,6 +84,7 @@ func decodeJSON(text []byte, fromProgram bool) (d Declaration, errs []FieldError
 		fields["revocations"] = &d.Revocations
 		fields["secret_versions"] = &d.SecretVersions
 		fields["exclusive"] = &d.Exclusive
+		fields["unasked"] = &d.Unasked
 		fields["commands"] = &d.Commands
 	}
 	in := strictjson.NewReader(text, strictjson.Options{})

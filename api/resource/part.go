@@ -181,6 +181,7 @@ func (d *Declaration) Reverting(earlierDecl *Declaration, ids []string) *Declara
 	out.Workloads = revertEntries(d.Workloads, earlierDecl.Workloads, ids, func(w Workload) string { return partOf(w.ID) })
 	out.ClockChecks = revertEntries(d.ClockChecks, earlierDecl.ClockChecks, ids, partOf)
 	out.Exclusive = revertEntries(d.Exclusive, earlierDecl.Exclusive, ids, partOf)
+	out.Unasked = revertEntries(d.Unasked, earlierDecl.Unasked, ids, partOf)
 	out.Commands = revertEntries(d.Commands, earlierDecl.Commands, ids, func(c PlacementCommands) string { return c.ID })
 	for i := range out.Commands { // tasks are the planner's current requests, so they always come from d
 		c := &out.Commands[i]

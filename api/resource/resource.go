@@ -68,6 +68,9 @@ type Declaration struct {
 	// Exclusive lists the placements that may have been replaced while the node was down. After a
 	// boot, their workloads start only once the control plane has accepted the node's credential.
 	Exclusive []string `json:"exclusive,omitempty"`
+	// Unasked lists the placements in Exclusive that the agent starts even if the control plane does
+	// not answer. Only a machine that knows that it was expunged leaves them stopped.
+	Unasked []string `json:"unasked,omitempty"`
 	// Commands has an entry for each placement whose module has commands. Only the planner sets
 	// it.
 	Commands []PlacementCommands `json:"commands,omitempty"`

@@ -65,7 +65,7 @@ func TestShippedModules(t *testing.T) {
 			t.Error(err)
 			continue
 		}
-		d.Exclusive = nil // only the control plane may set it
+		d.Exclusive, d.Unasked = nil, nil // only the control plane may set them
 		if err := d.ValidateForDelivery(); err != nil {
 			t.Error(err)
 		}

@@ -272,6 +272,9 @@ func (p *plan) disrupt() {
 	// current variables, and the lists of each module's members, which are final only now.
 	p.updateVariables()
 	p.refreshInputs()
+
+	// This step restarts nothing, and needs each placement's final version.
+	p.declareUnasked()
 }
 
 // recordOutcome is the fifth phase. It records which module commands the agents must run, the progress

@@ -274,6 +274,8 @@ func (c *change) simulate() (d ChangePreview) {
 		d.Impact.Include(Impacts(&c.before, &c.after))
 	}
 
+	d.Impact.Notes = append(d.Impact.Notes, c.secondCopyNotes()...)
+
 	// Add what remains blocked or pending in the end.
 	if d.Final == nil {
 		d.Impact.Unchecked = append(d.Impact.Unchecked,

@@ -236,6 +236,7 @@ const (
 	deletedLabelKept         lineKind = "%s on %s keeps the last value of label %s, which was deleted"
 	variableRestartWaits     lineKind = "%s on %s must restart for a change in %s: %s"
 	restartedForVariable     lineKind = "%s on %s is restarted for a change in %s"
+	startsUnasked            lineKind = "%s on %s now starts after a boot without asking the control plane"
 	unverifiedWhileHeld      lineKind = "%s on %s is not verified while its node is held"
 	unverifiedWhileLocked    lineKind = "%s on %s is not verified while its disk is locked"
 	verificationAwaitsCalm   lineKind = "%s on %s is not verified yet: %s"

@@ -10,6 +10,8 @@ import (
 // An exclusive placement must never run on two nodes at once. While a machine was off, the control
 // plane may have declared it dead, and started its exclusive placements elsewhere. Such placements
 // therefore start only after the control plane has accepted the node's credential in the current boot.
+// Those in Declaration.Unasked do not wait, but the agent still starts them itself, so that a machine that
+// learns of its expunge as it boots does not run them.
 // Apply enforces this for every caller: it starts only the exclusive placements that
 // Declaration.MayStart lists.
 
@@ -17,15 +19,17 @@ const reasonMayBeReplaced = "not started: it must not run twice, and the control
 	"that it still belongs on this machine; to start it anyway: muster-host reconcile --allow-second-copy"
 
 // ToApply returns the saved declaration, or nil if there is none. The argument boot is the kernel's
-// current boot ID. If the control plane has accepted the node's credential during this boot, and the
-// machine is not expunged, the result is a copy whose MayStart lists all exclusive placements.
+// current boot ID. Unless the machine is expunged, the result is a copy whose MayStart is filled in. That
+// lists all exclusive placements if the control plane has accepted the node's credential during this boot.
 func (h PersistedState) ToApply(boot string) *resource.Declaration {
-	mayStartExclusive := h.CutOff == "" && boot != "" && h.MemberBoot == boot
-	if h.Declaration == nil || !mayStartExclusive {
+	if h.Declaration == nil || h.CutOff != "" {
 		return h.Declaration
 	}
 	d := *h.Declaration
-	d.MayStart = d.Exclusive
+	d.MayStart = d.Unasked
+	if boot != "" && h.MemberBoot == boot {
+		d.MayStart = d.Exclusive
+	}
 	return &d
 }
 
@@ -33,7 +37,7 @@ func (h PersistedState) ToApply(boot string) *resource.Declaration {
 // because the control plane has not accepted the node's credential since the machine booted.
 func (n *node) exclusiveMustWait() bool {
 	d := n.state.Declaration
-	if n.credentialAccepted || d == nil || len(d.Exclusive) == 0 {
+	if n.credentialAccepted || d == nil || len(d.Exclusive) == len(d.Unasked) {
 		return false
 	}
 	return n.state.MemberBoot == "" || n.state.MemberBoot != n.Clock.Moment().Boot

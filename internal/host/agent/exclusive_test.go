@@ -65,6 +65,10 @@ func TestEveryApplyHoldsBackExclusiveWorkloads(t *testing.T) {
 	h := exclusiveState(t, "")
 	expunged := h
 	expunged.CutOff = "expunged"
+	pinned := exclusiveState(t, "")
+	pinned.Declaration.Unasked = pinned.Declaration.Exclusive
+	expungedPinned := pinned
+	expungedPinned.CutOff = "expunged"
 	local := &resource.Declaration{Resources: h.Declaration.Resources}
 	for name, c := range map[string]struct {
 		work   Work
@@ -73,6 +77,8 @@ func TestEveryApplyHoldsBackExclusiveWorkloads(t *testing.T) {
 		"the same boot":                  {Work{Declaration: h.ToApply("b1")}, true},
 		"another boot":                   {Work{Declaration: h.ToApply("b2")}, false},
 		"the declaration as it is saved": {Work{Declaration: h.Declaration}, false},
+		"pinned, in another boot":        {Work{Declaration: pinned.ToApply("b2")}, true},
+		"pinned, and expunged":           {Work{Declaration: expungedPinned.ToApply("b2")}, false},
 		"an expunged machine":            {Work{Declaration: expunged.ToApply("b1")}, false},
 		"a local file in the same boot":  {Work{Declaration: local, Local: true, Saved: h.ToApply("b1")}, true},
 		"a local file in another boot":   {Work{Declaration: local, Local: true, Saved: h.ToApply("b2")}, false},

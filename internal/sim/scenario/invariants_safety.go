@@ -64,7 +64,9 @@ func (m *machine) isIsolated() bool { return m.partitioned || m.cutOff }
 
 // checkExclusive fails if the machines that have power run more copies of an exclusive module than it
 // has replicas or pinned nodes. An exclusive module is one whose old placement must stop before the
-// replacement starts. Machines that were expunged or fenced count too.
+// replacement starts. Machines that were expunged or fenced count too. The only exception is a
+// pinned module that starts without asking, in a boot that its machine began without knowing of its
+// expunge.
 func (w *simulation) checkExclusive() {
 	copies := map[string][]string{} // by module: the names of the machines that run it
 	limits := map[string]int{}
@@ -78,7 +80,9 @@ func (w *simulation) checkExclusive() {
 				continue
 			}
 			// A module that starts a replacement before it stops the old placement is not exclusive.
-			if def := w.versions[c.Image].module; !def.StartsFirst() {
+			def := w.versions[c.Image].module
+			isExempt := def.StartsUnasked() && m.bootedUnaware
+			if !def.StartsFirst() && !isExempt {
 				name := c.Environment["MODULE"]
 				copies[name] = append(copies[name], m.name)
 				limits[name] = def.Copies()

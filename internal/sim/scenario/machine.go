@@ -24,18 +24,19 @@ type machine struct {
 	name string
 	node *sim.Node
 
-	nodeID       string
-	hasLeftFleet bool          // expunged or retired, so its replicas do not serve
-	fleetOwned   bool          // an operator has marked the machine as owned by the fleet, which confirming its BMC requires
-	wasHeld      bool          // after a database restore or the step "lie": the agent's generation may be above the target's
-	lying        bool          // the step "lie" has misreported the node's declaration; true reports of it are dropped until "accept"
-	resumed      bool          // the operator's latest change to the node's policy was resume
-	leaving      bool          // an operator has asked for the node's graceful removal at some time
-	cutOff       bool          // a defective module version has cut the machine off from the network
-	partitioned  bool          // the step "partition" has cut the machine off from the network
-	skew         time.Duration // how far the machine's clock is ahead
-	slow         time.Duration // maximum extra delay per message
-	claims       []string      // IDs of the claims by which external schedulers keep the node from being decommissioned
+	nodeID        string
+	hasLeftFleet  bool          // expunged or retired, so its replicas do not serve
+	bootedUnaware bool          // in its latest boot, it had left the fleet but did not know that
+	fleetOwned    bool          // an operator has marked the machine as owned by the fleet, which confirming its BMC requires
+	wasHeld       bool          // after a database restore or the step "lie": the agent's generation may be above the target's
+	lying         bool          // the step "lie" has misreported the node's declaration; true reports of it are dropped until "accept"
+	resumed       bool          // the operator's latest change to the node's policy was resume
+	leaving       bool          // an operator has asked for the node's graceful removal at some time
+	cutOff        bool          // a defective module version has cut the machine off from the network
+	partitioned   bool          // the step "partition" has cut the machine off from the network
+	skew          time.Duration // how far the machine's clock is ahead
+	slow          time.Duration // maximum extra delay per message
+	claims        []string      // IDs of the claims by which external schedulers keep the node from being decommissioned
 
 	on       bool
 	boots    int
@@ -143,6 +144,9 @@ func (m *machine) powerOn() {
 	if m.on || m.nodeID == "" || m.node.Credentials.Current.URL == "" {
 		return
 	}
+	saved, err := m.node.Load()
+	m.w.must(err)
+	m.bootedUnaware = m.hasLeftFleet && saved.CutOff == ""
 	m.boots++
 	m.rebooting = false
 	m.on = true

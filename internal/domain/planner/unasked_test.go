@@ -1,0 +1,73 @@
+package planner_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api/module"
+	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
+)
+
+const singletonModule = `{module: app, version: 1, %s, resources: [{service: {name: app}}]}`
+
+func TestOnlyPinnedModuleWithoutMovesStartsUnasked(t *testing.T) {
+	for fields, want := range map[string]bool{
+		"place: {pinned: [n1]}":                 true,
+		"place: {pinned: [n1]}, moves: restart": false,
+		"place: {replicas: 1}":                  false,
+	} {
+		t.Run(fields, func(t *testing.T) {
+			f := newFleet(t)
+			f.add("n1", 0, "")
+			f.want(fmt.Sprintf(singletonModule, fields))
+			f.converge()
+			f.add("n2", 0, "")
+			f.converge()
+			d, err := blueprint.NewRenderer(f.target).Declaration("n1")
+			if err != nil {
+				t.Fatal(err)
+			}
+			if len(d.Exclusive) != 1 || (len(d.Unasked) == 1) != want {
+				t.Errorf("got exclusive %v and unasked %v, want one exclusive placement, unasked: %t", d.Exclusive, d.Unasked, want)
+			}
+
+			changes := map[string]planner.WhatIf{"expunge": {Event: lifecycle.Expunge, Nodes: []string{"n1"}}}
+			if repinned := f.input().Modules[0]; len(repinned.Place.Pinned) > 0 {
+				repinned.Version, repinned.Place.Pinned = 2, []string{"n2"}
+				changes["new pin"] = planner.WhatIf{AddModules: []module.Module{repinned}}
+			}
+			for name, change := range changes {
+				preview, err := planner.PreviewChange(f.input(), change)
+				if err != nil {
+					t.Fatal(err)
+				}
+				warns := slices.ContainsFunc(preview.Impact.Notes, func(note string) bool {
+					return strings.Contains(note, "would start its copy of app if it booted while cut off")
+				})
+				if warns != want {
+					t.Errorf("%s: got the notes %q, want one about a second copy: %t", name, preview.Impact.Notes, want)
+				}
+			}
+		})
+	}
+}
+
+func TestOlderDeclarationOfPinnedModuleIsReplacedWithoutRestart(t *testing.T) {
+	f := newFleet(t)
+	f.add("n1", 0, "")
+	f.want(fmt.Sprintf(singletonModule, "place: {pinned: [n1]}"))
+	f.converge()
+	f.on("app", "n1").Unasked = false
+	generation, since := f.targetNode("n1").Generation, f.on("app", "n1").Since
+	f.converge()
+	if got := f.targetNode("n1").Generation; got != generation+1 {
+		t.Errorf("got generation %d, want %d", got, generation+1)
+	}
+	if got := f.on("app", "n1").Since; got != since {
+		t.Errorf("the placement was restarted: got Since %d, want %d", got, since)
+	}
+}
