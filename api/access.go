@@ -133,7 +133,7 @@ const (
 	ActIdentityChange      Action = "identity_change" // decide which hardware is which machine
 	ActNodeRead            Action = "node_read"
 	ActNodeChange          Action = "node_change"    // change the policy of nodes and disks
-	ActNodeMaintain        Action = "node_maintain"  // cordon, drain, uncordon, patch and reboot nodes within the disruption budget
+	ActNodeMaintain        Action = "node_maintain"  // cordon, drain, uncordon, pause, patch and reboot nodes within the disruption budget
 	ActLogRead             Action = "log_read"       // read logs, which may contain secrets
 	ActExpunge             Action = "expunge"        // expunge a node or disk, or readmit an expunged machine
 	ActErase               Action = "erase"          // erase a disk, or cancel an erasure

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 )
 
 // BlueprintService manages blueprints and the target, which is the blueprint being executed.
@@ -179,6 +180,9 @@ type BlueprintPlacement struct {
 	// that lists placements, such as peers, the value in Inputs is a key of Blueprint.Groups.
 	Inputs  map[string]string `json:"inputs,omitempty"`
 	Secrets map[string]int64  `json:"secrets,omitempty"`
+	// Revocations lists the access that the placement's version grants, and that was taken away while
+	// a pause of its node kept the placement from being updated. It is shared between blueprints.
+	Revocations []resource.Revocation `json:"revocations,omitempty"`
 	// Unverified is set from a start or restart until the placement has stayed healthy for as long
 	// as a rollout requires. It is shared between blueprints and must not be modified.
 	Unverified *Verification `json:"unverified,omitempty"`

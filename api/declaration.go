@@ -32,6 +32,11 @@ type DeclarationService interface {
 	// or stop, and reaches the agent as a command. Setting r.Stopped lets the replacement of a
 	// workload start, as fencing a node does, and so also needs the permission ActExpunge.
 	ResolveConflict(ctx context.Context, nodeID string, r ConflictResolution) (NodeDeclaration, error)
+	// PauseConfig pauses a node's configuration, and replaces any pause that the node has. It returns
+	// CodeConflict if the node's agent is too old to pause.
+	PauseConfig(ctx context.Context, nodeID string, r PauseRequest) (Node, error)
+	// ResumeConfig ends the pause of a node's configuration. A node that is not paused is left unchanged.
+	ResumeConfig(ctx context.Context, nodeID string) (Node, error)
 	// NodeReport returns the agent's newest apply report.
 	NodeReport(ctx context.Context, nodeID string) (NodeReport, error)
 	// NodeOwned returns the resources that the agent manages.
@@ -59,6 +64,16 @@ var (
 		ID: "resolve-conflict",
 		Summary: "Decide whether an adopted resource is changed to match its declaration or left as it is, or give up a resource; " +
 			"vouching that a workload has stopped also needs the permission to expunge",
+	}
+	OpPauseConfig = &Operation{
+		Route: "PUT /v1/nodes/{id}/pause", Actions: []Action{ActNodeMaintain},
+		ID: "pause-config", Summary: "Pause a node's configuration for up to a week",
+		Limited: LimitedToNode,
+	}
+	OpResumeConfig = &Operation{
+		Route: "DELETE /v1/nodes/{id}/pause", Actions: []Action{ActNodeMaintain},
+		ID: "resume-config", Summary: "End the pause of a node's configuration",
+		Limited: LimitedToNode,
 	}
 	OpNodeReport = &Operation{
 		Route: "GET /v1/nodes/{id}/report", Actions: []Action{ActNodeRead},

@@ -270,6 +270,8 @@ type LinkPoll struct {
 	// Shared describes the agent's copies of the DNS zone and of the overlay network's peer
 	// list, and acknowledges the versions that the node has loaded. It is empty in a Busy poll.
 	Shared SharedCopies `json:"shared,omitzero"`
+	// Pause is the agent's copy of the node's pause. It is empty in a Busy poll.
+	Pause LinkPause `json:"pause,omitzero"`
 	// Skipped describes the uploads that the agent has left out because the control plane probably has
 	// them. If it lacks any, it answers at once with LinkResponse.Missing, and ignores the rest of the poll.
 	Skipped *SkippedUploads `json:"skipped,omitempty"`
@@ -300,6 +302,8 @@ type LinkResponse struct {
 	// Shared has updates to the DNS zone and to the overlay network's peer list. Each is sent only if
 	// the node's declaration uses it and the agent's copy is out of date.
 	Shared []SharedUpdate `json:"shared,omitempty"`
+	// Pause is set if the node's pause differs from LinkPoll.Pause. It takes effect before Declaration.
+	Pause *LinkPause `json:"pause,omitempty"`
 	// Commands lists the commands that are pending for the node.
 	Commands []CommandKind `json:"verbs,omitempty"`
 	// GiveUp lists the resources that a CommandGiveUp tells the agent to stop managing.
@@ -343,7 +347,7 @@ type LinkResponse struct {
 func (a LinkResponse) HasNews() bool {
 	changesConfiguration := a.Declaration != nil || len(a.Shared) > 0 || a.SSHKeys != nil
 	hasJob := len(a.Erasures) > 0 || a.Patch != nil || a.BurnIn != nil
-	hasInstruction := len(a.Commands) > 0 || a.Quorum
+	hasInstruction := len(a.Commands) > 0 || a.Quorum || a.Pause != nil
 	return changesConfiguration || hasJob || hasInstruction
 }
 

@@ -186,6 +186,8 @@ type Node struct {
 	// restored from a backup. Their values may be outdated, so until they are set or removed again,
 	// these labels give no access to an operator who is limited to some nodes (see NodeLimit).
 	LostLabels []string `json:"lost_labels,omitempty"`
+	// Pause is set while the node's configuration is paused.
+	Pause *ConfigPause `json:"pause,omitempty"`
 	// Fence says whether the machine of an expunged node is known to be off. It is nil for other nodes.
 	Fence *Fence `json:"fence,omitempty"`
 	// Status is the node's health. It is set only in lists that were requested with

@@ -77,6 +77,8 @@ func Operations() []*Operation {
 		OpDeclare,
 		OpDeclaration,
 		OpResolveConflict,
+		OpPauseConfig,
+		OpResumeConfig,
 		OpNodeReport,
 		OpNodeOwned,
 		OpNodeProfile,

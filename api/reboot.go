@@ -81,6 +81,7 @@ const (
 	DeferredDisconnected     Deferral = "disconnected"
 	DeferredDrainInterrupted Deferral = "drain_interrupted"
 	DeferredHeld             Deferral = "held" // its agent has a declaration that a restore of the database has lost
+	DeferredPaused           Deferral = "paused"
 	DeferredNotInService     Deferral = "not_in_service"
 )
 
@@ -89,6 +90,7 @@ var deferralTexts = map[Deferral]string{
 	DeferredDisconnected:     "it is disconnected",
 	DeferredDrainInterrupted: "it disconnected while draining",
 	DeferredHeld:             "it is held; see muster admin recovery show",
+	DeferredPaused:           "its configuration is paused",
 	DeferredNotInService:     "it is not in service yet",
 }
 

@@ -249,6 +249,7 @@ const (
 	AttentionClockSkew          AttentionKind = "clock_skew"
 	AttentionWebhookFailing     AttentionKind = "webhook_failing"
 	AttentionAwaitingApproval   AttentionKind = "awaiting_approval"
+	AttentionConfigPaused       AttentionKind = "config_paused"
 	AttentionRolloutPaused      AttentionKind = "rollout_paused"
 	AttentionDrainWaiting       AttentionKind = "drain_waiting"
 	AttentionDataWaiting        AttentionKind = "data_waiting"
@@ -278,7 +279,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionLabelsLost, AttentionSecurityUpdates, AttentionUpdatesUnknown, AttentionNoSecuritySource,
 	AttentionAutomaticUpdates, AttentionRebootNeeded, AttentionImageOutdated, AttentionAwaitingApproval,
 	AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
-	AttentionGuestStopped, AttentionHardwareDiffers,
+	AttentionConfigPaused, AttentionGuestStopped, AttentionHardwareDiffers,
 }
 
 // Severity returns the severity of the items of this kind.
@@ -291,7 +292,7 @@ func (k AttentionKind) Severity() Severity {
 		AttentionStorageFull, AttentionModuleDown:
 		return SeverityCritical
 	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending,
-		AttentionDataLeftBehind, AttentionGuestStopped, AttentionHardwareDiffers:
+		AttentionDataLeftBehind, AttentionConfigPaused, AttentionGuestStopped, AttentionHardwareDiffers:
 		return SeverityInfo
 	}
 	return SeverityWarning

@@ -424,6 +424,18 @@ func (c *Client) ResolveConflict(ctx context.Context, nodeID string, r api.Confl
 	return fetch[api.NodeDeclaration](ctx, c, k)
 }
 
+// PauseConfig implements [api.DeclarationService].
+func (c *Client) PauseConfig(ctx context.Context, nodeID string, r api.PauseRequest) (api.Node, error) {
+	k := newCall(api.OpPauseConfig).withPath("id", nodeID).withBody(r)
+	return fetch[api.Node](ctx, c, k)
+}
+
+// ResumeConfig implements [api.DeclarationService].
+func (c *Client) ResumeConfig(ctx context.Context, nodeID string) (api.Node, error) {
+	k := newCall(api.OpResumeConfig).withPath("id", nodeID)
+	return fetch[api.Node](ctx, c, k)
+}
+
 // NodeReport implements [api.DeclarationService].
 func (c *Client) NodeReport(ctx context.Context, nodeID string) (api.NodeReport, error) {
 	k := newCall(api.OpNodeReport).withPath("id", nodeID)

@@ -66,7 +66,7 @@ func (r *Resource) Access(module string) []Access {
 	}
 	all := []Access{{Module: module, User: u.Name}}
 	for _, line := range u.SSHKeys {
-		all = append(all, Access{Module: module, User: u.Name, Key: keyIdentity(line)})
+		all = append(all, Access{Module: module, User: u.Name, Key: KeyIdentity(line)})
 	}
 	for _, group := range append([]string{u.Group}, u.Groups...) {
 		if group != "" {
@@ -76,8 +76,8 @@ func (r *Resource) Access(module string) []Access {
 	return all
 }
 
-// keyIdentity returns the hash of a line of authorized_keys without its comment.
-func keyIdentity(line string) string {
+// KeyIdentity returns the hash of a line of authorized_keys without its comment.
+func KeyIdentity(line string) string {
 	words := strings.Fields(line)
 	if i := indexOfSSHKey(words); i >= 0 {
 		words = words[:i+1]
@@ -136,7 +136,7 @@ func (d *Declaration) WithoutRevoked(revocations []Revocation) (_ *Declaration, 
 		}
 		u := *r.User
 		u.SSHKeys = slices.DeleteFunc(slices.Clone(u.SSHKeys), func(line string) bool {
-			return withhold(Access{Key: keyIdentity(line)})
+			return withhold(Access{Key: KeyIdentity(line)})
 		})
 		u.Groups = slices.DeleteFunc(slices.Clone(u.Groups), func(g string) bool { return withhold(Access{Group: g}) })
 		if u.Group != "" && withhold(Access{Group: u.Group}) {

@@ -30,6 +30,8 @@ type Part struct {
 	Resources []Ref `json:"resources,omitempty"`
 	// Resumable means that the placement may leave the declaration and return with the same ID.
 	Resumable bool `json:"resumable,omitempty"`
+	// Moving means that the placement has the resources of a live hand-over to another node.
+	Moving bool `json:"moving,omitempty"`
 }
 
 // Contents is a Part together with its resources, which All lists in the order of the declaration.

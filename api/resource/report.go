@@ -79,6 +79,9 @@ type Line struct {
 	Drift bool `json:"drift,omitempty"`
 	// RecurringDrift means that the agent has recently had to correct drift of the resource more than once.
 	RecurringDrift bool `json:"fought,omitempty"`
+	// Paused marks a resource that differs from its declaration, and is kept as it is because the node's
+	// configuration is paused. Drift is also set if the declaration has not changed since it was applied.
+	Paused bool `json:"paused,omitempty"`
 	// Withheld marks a user whose declared account, SSH key or group membership the agent has left
 	// out, because a later change revoked that access.
 	Withheld bool `json:"withheld,omitempty"`

@@ -80,10 +80,23 @@ type Declaration struct {
 	// GiveUp lists the resources that an operator has told the agent to stop trying to remove or
 	// stop. The agent fills this field in, and it is neither sent nor saved.
 	GiveUp []Ref `json:"-"`
+	// Pause is set while the node's configuration is paused. The agent fills this field in, and it is
+	// neither sent nor saved.
+	Pause *Pause `json:"-"`
 	// SecretVersions says which version of each secret a secret file's template uses. The keys are the
 	// file's Ref and then the secret's name. The default is the newest version. Only the control
 	// plane sets and reads this field.
 	SecretVersions map[Ref]map[string]int64 `json:"secret_versions,omitempty"`
+}
+
+// A Pause tells an apply to leave the machine as it is, and holds what it needs to know for the exceptions.
+type Pause struct {
+	// AfterBoot is set if this is the first apply since the machine rebooted.
+	AfterBoot bool
+	// Revocations lists the access that declarations have taken away.
+	Revocations []Revocation
+	// Departed lists the undeclared resources whose placement has left the node, or is leaving it.
+	Departed []Ref
 }
 
 // A Resource has exactly one kind field set, plus options that apply to all kinds.

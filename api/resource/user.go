@@ -30,6 +30,9 @@ type User struct {
 	// SSHKeys holds all lines of ~/.ssh/authorized_keys. An empty list means none; nil
 	// leaves the file unmanaged.
 	SSHKeys []string `json:"ssh_keys,omitzero"`
+	// RevokedKeys lists keys to remove from the file, by their KeyIdentity. Nothing else
+	// about the user is then changed. Only the agent sets it, while the node's configuration is paused.
+	RevokedKeys []string `json:"-"`
 }
 
 // The State fields of users and groups, in addition to FieldGroup and FieldGroupID.

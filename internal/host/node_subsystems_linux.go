@@ -66,6 +66,7 @@ func (n *linuxNode) startSubsystems() []nodeclient.Subsystem {
 	all := []nodeclient.Subsystem{
 		n.startQuorum(),
 		nodeclient.Background(runInBackground(ctx, n.watchDiskKeys)),
+		nodeclient.Background(runInBackground(ctx, n.watchPause)),
 		nodeclient.Background(n.startGuests()),
 		nodeclient.Background(n.monitor.run(ctx)),
 		nodeclient.Background(n.monitor.tasks.start(ctx)),

@@ -67,6 +67,9 @@ func reconcileCommand(_ context.Context, e *env) error {
 		return errors.New("this machine has a declaration from a control plane, and bundles are only for machines without one; " +
 			"use `muster-host apply FILE` to apply a file as well")
 	}
+	if err := checkNotPaused(dir); err != nil && !dryRun {
+		return err
+	}
 	d := declarationToApply(saved)
 	// d.Exclusive lists the placements that must not run twice, and d.MayStart those that may start now.
 	if secondCopy && len(d.MayStart) < len(d.Exclusive) {

@@ -204,6 +204,9 @@ func deleteNodeState(dir string, d *state.Dir) error {
 	if err := credential.Drop(addressFile(dir)); err != nil {
 		return err
 	}
+	if err := credential.Drop(filepath.Join(dir, pauseFile)); err != nil {
+		return err
+	}
 	if err := errors.Join(dropShared(d), d.Drop(stateRecord)); err != nil {
 		return err
 	}

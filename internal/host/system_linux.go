@@ -22,6 +22,8 @@ const systemUsage = `  apply FILE apply a local declaration in JSON or YAML (pre
   adopt      resolve a conflict on an adopted resource: take or keep
   reconcile  apply the last declaration from the control plane now, or bootstrap
              a control plane from a bundle (preview with --dry-run)
+  pause      leave this machine as it is for a time: --for 12h --reason TEXT
+  resume     end a pause now
   briefing   show the result of the last apply for each resource
   quorum     open encrypted disks with the trust quorum's recovery key
   certificate
@@ -42,6 +44,8 @@ var systemCommands = map[string]func(context.Context, *env) error{
 	"restore":         restoreCommand,
 	"adopt":           adoptCommand,
 	"reconcile":       reconcileCommand,
+	"pause":           pauseCommand,
+	"resume":          resumeCommand,
 	"briefing":        briefingCommand,
 	"rollback":        rollbackCommand,
 	"install-service": installServiceCommand,

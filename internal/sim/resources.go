@@ -241,6 +241,13 @@ func (g *FakeResources) Update(r *resource.Resource, text string, _ resource.Sta
 			return errors.Join(err, g.applyEffect(r.Ref(), Entry{want, &rendered}))
 		}
 	}
+	if r.User != nil && r.User.RevokedKeys != nil {
+		rendered.User = new(*g.Entries[r.Ref()].From.User)
+		rendered.User.SSHKeys = slices.DeleteFunc(slices.Clone(rendered.User.SSHKeys), func(line string) bool {
+			return slices.Contains(r.User.RevokedKeys, resource.KeyIdentity(line))
+		})
+		want[resource.FieldSSHKeys] = resource.FormatSSHKeys(rendered.User.AuthorizedKeys())
+	}
 	if r.User != nil {
 		want = g.userWith(r.Ref(), want)
 	}

@@ -19,6 +19,8 @@ type Store struct {
 	SavedState []byte
 	// Shared holds the agent's copies of the DNS zone and the overlay's peer list, by name.
 	Shared map[string]shared.Set
+	// Pause is the agent's copy of the pause of its configuration.
+	Pause agent.Pause
 	// OnSave, if set, is called with the old and new state before each save.
 	OnSave func(was, is agent.PersistedState)
 }
@@ -48,6 +50,13 @@ func (s *Store) Save(h agent.PersistedState) (err error) {
 	}
 	s.SavedState, err = json.Marshal(h)
 	return err
+}
+
+func (s *Store) LoadPause() (agent.Pause, error) { return s.Pause, nil }
+
+func (s *Store) UpdatePause(change func(agent.Pause) agent.Pause) error {
+	s.Pause = change(s.Pause)
+	return nil
 }
 
 func (s *Store) SharedCopy(name string) api.SharedVersion { return s.Shared[name].SharedVersion }

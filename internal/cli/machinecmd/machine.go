@@ -29,7 +29,7 @@ func Machine(a *cmdutil.App) *cobra.Command {
 
 	config := cmdutil.Group("config", "Set a node's own resources, and see how they were applied", "",
 		nodes(configcmd.Declare(a)), node(configcmd.Declaration(a)), nodes(configcmd.Report(a)),
-		node(configcmd.Owned(a)), nodes(configcmd.Resolve(a)))
+		node(configcmd.Owned(a)), nodes(configcmd.Resolve(a)), nodes(configcmd.Pause(a)), nodes(configcmd.Resume(a)))
 	credential := cmdutil.Group("credential", "Manage a node's keys, tickets and accounts at providers", "",
 		nodes(credentialGrant(a)), node(credentialLs(a)), nodes(credentialRevoke(a)), nodes(credentialRekey(a)), credentialTicket(a))
 	c := cmdutil.Group("machine", "Approve, inspect, maintain and remove servers", machineLong)

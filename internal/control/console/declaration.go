@@ -44,9 +44,14 @@ func machineConfigurationTab(r *request, p *page, m api.MachineDetail) error {
 	case last.Generation < declared.Generation:
 		p.add(notice{Tone: display.Busy, Text: "The agent has not applied the newest declaration yet."})
 	}
+	pauseOrResume := pauseAction.ID
+	if pause := orZero(m.Node).Pause; pause != nil {
+		p.add(notice{Tone: display.Warning, Text: sentence(explain.ConfigPause(*pause))})
+		pauseOrResume = resumeAction.ID
+	}
 	reportCard := card{
 		Title:   "Apply report",
-		Buttons: []button{machineButton(r, "node-apply", m.MachineView)},
+		Buttons: []button{machineButton(r, "node-apply", m.MachineView), machineButton(r, pauseOrResume, m.MachineView)},
 		Body:    []component{briefingTable(r, m, owned.Owned, last)},
 	}
 	if !last.Finished.IsZero() {

@@ -173,6 +173,8 @@ var nodeActions = []machineAction{
 		"The agent generates a new key pair and obtains a new certificate. "+
 			"The old credentials stay valid until the new ones are first used.",
 	),
+	pauseAction,
+	resumeAction,
 	agentCommand(
 		"node-apply", "Apply now",
 		api.CommandReportNow,

@@ -319,6 +319,7 @@ type PendingUpdates struct {
 	// blueprint is at least as new as Declaration.
 	Target string
 
+	pause store.Pause
 	// hasWork is set if the node has a newer declaration, a command, an erasure or a burn-in, even one that
 	// is not due yet.
 	hasWork bool
@@ -330,6 +331,7 @@ SELECT COALESCE((SELECT max(generation) FROM declarations WHERE node_id = $1), 0
  EXISTS (SELECT 1 FROM log_streams WHERE node_id = $1 AND seq = 0),
  EXISTS (SELECT 1 FROM erasures WHERE node_id = $1 AND deadline IS NOT NULL),
  EXISTS (SELECT 1 FROM burn_ins WHERE node_id = $1 AND deadline IS NOT NULL),
+ COALESCE((SELECT pause FROM nodes WHERE node_id = $1), '{}'),
  (SELECT blueprint_id FROM blueprint_target WHERE id = 1), `+quorums.QuorumVersionSQL)
 
 // PendingUpdates returns the declaration and commands that a node's agent has not
@@ -339,7 +341,7 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 	var hasCommands, hasErasures, hasBurnIn bool
 	if err := s.Read(ctx, "checking for a node's pending updates", func(r *db.ReadTx) error {
 		_, err := r.Get(pendingSummaryQuery, []any{nodeID},
-			&n.Generation, &hasCommands, &n.LogsRequested, &hasErasures, &hasBurnIn, &n.Target, &n.QuorumVersion)
+			&n.Generation, &hasCommands, &n.LogsRequested, &hasErasures, &hasBurnIn, db.JSON(&n.pause), &n.Target, &n.QuorumVersion)
 		return err
 	}); err != nil {
 		return n, err
@@ -350,7 +352,7 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 	}
 
 	err = s.Snapshot(ctx, "reading a node's pending updates", func(r *db.ReadTx) (err error) {
-		n = PendingUpdates{LogsRequested: n.LogsRequested, QuorumVersion: n.QuorumVersion, Target: n.Target, hasWork: true}
+		n = PendingUpdates{LogsRequested: n.LogsRequested, QuorumVersion: n.QuorumVersion, Target: n.Target, pause: n.pause, hasWork: true}
 		if hasErasures {
 			if n.Erasures, err = findDueErasures(r, nodeID); err != nil {
 				return err

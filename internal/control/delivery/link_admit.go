@@ -27,6 +27,9 @@ func (op Operations) Admit(ctx context.Context, message any) error {
 				return err
 			}
 		}
+		if err := admitPause(&m.Pause); err != nil {
+			return err
+		}
 		// Only the generation's range is checked here. If the generation was never issued, checkPollGeneration
 		// later stops all deliveries to the node.
 		return checkGeneration("holds", m.CurrentGeneration)

@@ -197,6 +197,9 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 
 	// Add whatever differs from the state that the agent described in its request.
 	a = api.LinkResponse{Generation: n.Generation, Declaration: n.Declaration, NextSeconds: nextPollSeconds()}
+	if a.Pause, err = q.syncPause(ctx, n.pause); err != nil {
+		return a, false, err
+	}
 	if err := q.service.loadShared(ctx, n.Target); err != nil {
 		return a, false, err
 	}
@@ -389,6 +392,8 @@ func NodeToWake(e api.AuditEntry) (node string, wakes bool) {
 	}
 	switch e.Action {
 	case store.ActionDeclare, store.ActionCommand, actionReadLogs:
+		return id, true
+	case actionPauseConfig, actionResumeConfig, actionExpirePause:
 		return id, true
 	case store.ActionApproveErasure, string(lifecycle.ReleaseErasure):
 		return id, true

@@ -32,10 +32,11 @@ type idleCheck struct {
 type agentState struct {
 	generation                    int64
 	burnIn, quorum, sshKeysDigest string
+	pause                         api.PauseVersion
 }
 
 func agentStateOf(p *api.LinkPoll) agentState {
-	return agentState{p.CurrentGeneration, p.BurnIn, p.Quorum, p.SSHKeysDigest}
+	return agentState{p.CurrentGeneration, p.BurnIn, p.Quorum, p.SSHKeysDigest, p.Pause.PauseVersion}
 }
 
 // find reports whether the database is known to have nothing for a poll, and if so returns the generation

@@ -38,7 +38,7 @@ func (s *Service) expireAndLog(ctx context.Context) error {
 	if done != (Expired{}) {
 		s.Log.Info("expired overdue state", "setups", done.Setups, "approval_codes", done.Codes, "keys", done.Keys,
 			"rescues", done.Rescues, "probes", done.Probes, "windows", done.Windows, "claims", done.Claims,
-			"erasures", done.Erasures, "burn_ins", done.BurnIns, "reboots", done.Reboots,
+			"erasures", done.Erasures, "burn_ins", done.BurnIns, "reboots", done.Reboots, "pauses", done.Pauses,
 			"nodes", done.Nodes, "conflicts", done.Conflicts, "unapproved", done.Unapproved, "nics", done.NICs,
 			"purged_tokens", done.PurgedTokens, "purged_windows", done.PurgedWindows, "purged_claims", done.PurgedClaims)
 	}
@@ -63,7 +63,7 @@ func (s *Service) expireAndLog(ctx context.Context) error {
 type Expired struct {
 	Setups, Codes, Keys, Rescues, Probes, Windows, Nodes int
 	Conflicts, Unapproved, NICs, Claims, Erasures        int
-	BurnIns, Reboots                                     int
+	BurnIns, Reboots, Pauses                             int
 	// Ended records that were deleted after their retention period.
 	PurgedTokens, PurgedWindows, PurgedClaims int
 }
@@ -108,6 +108,7 @@ func (s *Service) Expire(ctx context.Context, now time.Time) (Expired, error) {
 		{burnin.OverdueQuery, now, &done.BurnIns, burnin.Expire},
 		{delivery.OldForcedRebootsQuery, now.Add(-work.ForcedRebootDeadline), &done.Reboots, delivery.ExpireForcedReboot},
 		{delivery.AbandonedRebootsQuery, now.Add(-work.ForcedRebootDeadline), &done.Reboots, delivery.ExpireAbandonedReboot},
+		{delivery.OverduePausesQuery, now, &done.Pauses, delivery.ExpirePause},
 		{overdueRescuesQuery, now, &done.Rescues, netboot.ExpireRescue},
 		{registration.ExpiredWindowsQuery, now, &done.Windows, registration.ExpireWindow},
 		{overdueProbesQuery, now.Add(-lifecycle.ProbeDeadline), &done.Probes, netboot.ExpireProbe},

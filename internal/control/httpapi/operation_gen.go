@@ -84,6 +84,8 @@ func bindOperations(a *API) {
 	bindDeclare(a, api.OpDeclare)
 	bindDeclaration(a, api.OpDeclaration)
 	bindResolveConflict(a, api.OpResolveConflict)
+	bindPauseConfig(a, api.OpPauseConfig)
+	bindResumeConfig(a, api.OpResumeConfig)
 	bindNodeReport(a, api.OpNodeReport)
 	bindNodeOwned(a, api.OpNodeOwned)
 	bindNodeProfile(a, api.OpNodeProfile)
@@ -903,6 +905,25 @@ func bindResolveConflict(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.NodeDeclaration, error) {
 		return s.ResolveConflict(ctx, in.NodeID, in.Body)
+	})
+}
+
+func bindPauseConfig(a *API, o *api.Operation) {
+	type input struct {
+		NodeID string `path:"id" maxLength:"64"`
+		Body   api.PauseRequest
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Node, error) {
+		return s.PauseConfig(ctx, in.NodeID, in.Body)
+	})
+}
+
+func bindResumeConfig(a *API, o *api.Operation) {
+	type input struct {
+		NodeID string `path:"id" maxLength:"64"`
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Node, error) {
+		return s.ResumeConfig(ctx, in.NodeID)
 	})
 }
 

@@ -299,6 +299,14 @@ func (stub stub) ResolveConflict(ctx context.Context, nodeID string, r api.Confl
 	return fakeResult[api.NodeDeclaration](stub.fake, "ResolveConflict", nodeID, r)
 }
 
+func (stub stub) PauseConfig(ctx context.Context, nodeID string, r api.PauseRequest) (api.Node, error) {
+	return fakeResult[api.Node](stub.fake, "PauseConfig", nodeID, r)
+}
+
+func (stub stub) ResumeConfig(ctx context.Context, nodeID string) (api.Node, error) {
+	return fakeResult[api.Node](stub.fake, "ResumeConfig", nodeID)
+}
+
 func (stub stub) NodeReport(ctx context.Context, nodeID string) (api.NodeReport, error) {
 	return fakeResult[api.NodeReport](stub.fake, "NodeReport", nodeID)
 }

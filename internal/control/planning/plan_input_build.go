@@ -78,6 +78,7 @@ func (f *FleetReader) buildInputIn(
 			Reservoir:     node.Reservoir,
 			Disconnected:  node.Link == nil || !node.Link.Linked,
 			Held:          node.Held,
+			Paused:        node.Pause != nil,
 			Unchecked:     node.Unchecked,
 			Floor:         node.DeclaredGeneration,
 			Planned:       node.PlannedGeneration,

@@ -16,7 +16,7 @@ import (
 
 // NodeColumns are the columns that ScanNode reads.
 const NodeColumns = `node_id, server_uuid, hostname, policy, state, keep_boot_records, force_reason, created_at, last_seen, labels, reservoir,
- lost_labels, fence, fence_since, fenced_at, fenced_by, fence_reason,
+ lost_labels, fence, fence_since, fenced_at, fenced_by, fence_reason, pause,
  COALESCE((SELECT r.serial FROM registrations r WHERE r.server_uuid = nodes.server_uuid), ''),
  COALESCE((SELECT r.state FROM registrations r WHERE ` + HeldCondition + `), '')`
 
@@ -46,14 +46,18 @@ func ScanNode(scan db.Scan) (api.Node, error) {
 	var n api.Node
 	var fence api.Fence
 	var lost string
+	var pause Pause
 	err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.KeepBootRecords, &n.ForceReason,
 		&n.CreatedAt, &n.LastSeen, db.JSON(&n.Labels), db.JSON(&n.Reservoir), &lost,
-		&fence.Evidence, &fence.Since, &fence.At, &fence.By, &fence.Reason, &n.Serial, &n.Held)
+		&fence.Evidence, &fence.Since, &fence.At, &fence.By, &fence.Reason, db.JSON(&pause), &n.Serial, &n.Held)
 	if err != nil {
 		return n, fmt.Errorf("node %s: %w", n.ID, err)
 	}
 	if fence.Evidence != "" {
 		n.Fence = new(fence)
+	}
+	if pause.IsActive() && n.Policy != api.PolicyExpunged && n.State != api.NodeDecommissioned {
+		n.Pause = new(pause.ConfigPause)
 	}
 	n.LostLabels = slices.Collect(strings.FieldsSeq(lost))
 	n.KeepBootRecords = n.KeepBootRecords && n.Policy == api.PolicyGracefulRemove

@@ -64,6 +64,9 @@ var phrases = map[string]string{
 	"outage_ended":      "reconnected",
 	"apply_failed":      "failed to apply {resources}",
 	"reverted":          "reverted a change of {modules}",
+	"pause_config":      "configuration paused",
+	"resume_config":     "configuration resumed",
+	"expire_pause":      "pause of its configuration timed out",
 	"patched":           "package updates installed ({updates})",
 	"agent_rolled_back": "agent update to {version} rolled back",
 

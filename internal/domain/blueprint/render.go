@@ -218,6 +218,11 @@ func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resour
 	}
 	d.Resources = directoriesFirst(d.Resources, positions)
 	limited, _ := d.WithoutRevoked(d.Revocations) // the list of the withheld access is not needed
+	// The agent withholds the access that was revoked during a pause. It can leave out a whole account, whereas
+	// a declaration that is sent without the account could be invalid.
+	for _, p := range placements {
+		limited.Revocations = append(limited.Revocations, p.Revocations...)
+	}
 	return *limited, nil
 }
 

@@ -21,9 +21,25 @@ func NodeWarnings(d api.NodeDetail) []string {
 	if d.AgentRollback != nil {
 		all = append(all, d.AgentRollback.String())
 	}
+	if d.Pause != nil {
+		all = append(all, ConfigPause(*d.Pause))
+	}
 	all = append(all, BudgetOverride(d.Node))
 	return slices.DeleteFunc(all, func(warning string) bool { return warning == "" })
 }
+
+// ConfigPause says until when, by whom and why a node's configuration is paused.
+func ConfigPause(p api.ConfigPause) string {
+	text := fmt.Sprintf("its configuration is paused until %s UTC by %s: %s", p.Until.UTC().Format(time.DateTime), p.By, p.Reason)
+	if !p.Confirmed {
+		text += "; its agent has not confirmed that yet, and may still correct drift"
+	}
+	return text
+}
+
+// PauseEffects says what a pause of a node's configuration does.
+const PauseEffects = "The agent leaves changes made by hand as they are, restarts nothing, and rollouts skip the node. " +
+	"Revocations, drains and expunges still take effect."
 
 // BudgetOverride returns the warning that a node's drain or removal was forced, or "" if it was not.
 func BudgetOverride(n api.Node) string {

@@ -71,8 +71,8 @@ func (n *node) unmanagedReason() rejection {
 }
 
 // eligibility returns why the node cannot take a new placement of module m, or nil if it can.
-// The result deferred is true if the only obstacle is temporary: a cordon, a drain or a critical hardware
-// condition. A module that runs on every node or disk is placed on the node once the obstacle is gone.
+// The result deferred is true if the only obstacle is temporary: a cordon, a drain, a pause or a critical
+// hardware condition. A module that runs on every node or disk is placed on the node once the obstacle is gone.
 func (n *node) eligibility(m *module.Module) (reason rejection, deferred bool) {
 	if reason := n.unmanagedReason(); reason != nil {
 		return reason, false
@@ -108,6 +108,8 @@ func (n *node) eligibility(m *module.Module) (reason rejection, deferred bool) {
 		return notInService.with(n.input.State.Describe()), false
 	case n.input.Seen == nil:
 		return inventoryMissing, false
+	case n.input.Paused:
+		return configPaused, true
 	case avoided && kind != api.PlacementBase: // even a faulty node needs its base modules
 		return criticalCondition, true
 	}

@@ -92,7 +92,7 @@ func (p *plan) failedAsExpected(mod *moduleState, n *node, at int) bool {
 func (p *plan) hasWorkingNode(mod *moduleState) bool {
 	for i := range p.nodes {
 		n, m := &p.nodes[i], mod.desired
-		if !n.isReachable() || n.isFailing(mod.name) {
+		if !n.isReachable() || n.isConfigPaused() || n.isFailing(mod.name) {
 			continue
 		}
 		at := slices.IndexFunc(n.planned.Placements, func(pl api.BlueprintPlacement) bool {

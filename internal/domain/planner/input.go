@@ -94,6 +94,8 @@ type Node struct {
 	// declaration, or an admin accepts the difference. Until then, changes to the node's placements
 	// disrupt nothing, and the agent's reports say nothing about them.
 	Held bool
+	// Paused means that an operator has paused the node's configuration; see config_pause.go.
+	Paused bool
 	// Unchecked means that the database was restored from a backup, and the agent has not reported since.
 	Unchecked bool
 

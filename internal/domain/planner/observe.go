@@ -291,6 +291,12 @@ func (o *observer) observeDeclared(p *api.BlueprintPlacement, current, anyPhase 
 		switch {
 		case line != nil && line.Locked:
 			seen.Locked, reason = true, fmt.Sprintf("%s: %s", ref, line.Reason)
+		case line != nil && line.Paused:
+			// Changes made by hand during a pause leave the verdict to the health checks. But a revision that
+			// the agent has not applied must not pass its verification.
+			if !line.Drift && p.Unverified != nil {
+				reason = fmt.Sprintf("%s is not applied, because %s", ref, configPausedReason)
+			}
 		case line != nil && line.Withheld && line.Released(): // a revoked account, which is rightly absent
 		case line != nil && line.Released():
 			reason = fmt.Sprintf("the agent no longer manages %s", ref)
@@ -310,7 +316,7 @@ func (o *observer) observeDeclared(p *api.BlueprintPlacement, current, anyPhase 
 			// The first problem becomes the placement's reason. Kept says that it waits for a person's decision.
 			seen.Reason = reason
 			if line != nil {
-				seen.Kept = line.Outcome == resource.OutcomeKept && !line.Released()
+				seen.Kept = line.Outcome == resource.OutcomeKept && !line.Released() && !line.Paused
 			} else {
 				seen.Kept = owned != nil && owned.Conflict
 			}

@@ -273,7 +273,8 @@ func (p *plan) disrupt() {
 	p.updateVariables()
 	p.refreshInputs()
 
-	// This step restarts nothing, and needs each placement's final version.
+	// These steps restart nothing, and need each placement's final version.
+	p.revokeOnPausedNodes()
 	p.declareUnasked()
 }
 

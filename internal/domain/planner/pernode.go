@@ -56,9 +56,11 @@ func (p *plan) removeModule(mod *moduleState) {
 		isArriving := pl.State == api.PlacementReserved && !pl.IsSuspended() && wasLive[pl.Replaces]
 		hasOwnData := pl.Since > 0 && !pl.Abandoned && !isArriving
 		retain := moduleHasData && hasOwnData && p.versionOf(pl).HoldsData()
-		if p.stopPlacement(forModuleRemoval, r, "its module is no longer desired") == "" {
-			n.editPlacement(r.at).Retained = retain
+		if reason := p.stopPlacement(forModuleRemoval, r, "its module is no longer desired"); reason != "" {
+			p.reportWait(n.subjectOf(pl), placementRemovalWaits, pl.Name, n.title(), reason)
+			continue
 		}
+		n.editPlacement(r.at).Retained = retain
 	}
 }
 
@@ -253,6 +255,10 @@ func (p *plan) reconcileSlot(mod *moduleState, i int, disk string, existing []pl
 			p.reportWait(n.subjectOf(pl), mismatchAwaitsConnection, pl.Name, n.title())
 			mod.deferred = append(mod.deferred, n.planned.ID)
 			return
+		case !selected && n.input.Paused:
+			p.reportWait(n.subjectOf(pl), mismatchRemovalWaits, pl.Name, n.title(), configPausedReason)
+			mod.deferred = append(mod.deferred, n.planned.ID)
+			return
 		case !selected:
 			if reason := p.removeUnselected(mod, r, "the labels no longer match"); reason != "" {
 				mod.unremoved++
@@ -311,6 +317,7 @@ func (p *plan) startSuspended(mod *moduleState, r placementRef) bool {
 	// Decide whether the placement gets the revision (module version and secrets) that new placements get.
 	// One that has run before keeps its old revision until the rollout has shown that the desired one works.
 	takesStartRevision := !hasRun || mod.mayGetDesiredRevision(n) || p.isSurplusCanary(mod, pl)
+	takesStartRevision = takesStartRevision && !n.input.Paused
 	if takesStartRevision && (pl.Version == mod.startVersion.Version || p.updateBlocker(n, pl, mod.startVersion) == nil) {
 		p.setRevision(n, pl, mod.startRevision)
 	}
@@ -351,7 +358,7 @@ func (p *plan) placeNew(mod *moduleState, i int, disk string, awaitsPredecessor 
 			return
 		}
 	}
-	if deferred { // the node is cordoned, drained or faulty, and gets the module once that ends
+	if deferred { // the node is cordoned, drained, paused or faulty, and gets the module once that ends
 		mod.deferred = append(mod.deferred, n.planned.ID)
 		p.reportWait(about, pendingOnIneligibleNode, mod.name, n.title(), ineligible)
 		return

@@ -88,6 +88,7 @@ const (
 	notInService
 	inventoryMissing
 	criticalCondition
+	configPaused
 	nodeDisconnected
 
 	labelsMissing
@@ -150,6 +151,7 @@ var rejectionTexts = [...]string{
 	closedByPolicy:     "%s", // see describePolicy
 	notInService:       "still %s",
 	inventoryMissing:   "missing an inventory",
+	configPaused:       "paused (see muster machine config resume)",
 	criticalCondition:  "in critical condition (see muster machine conditions)",
 	nodeDisconnected:   "disconnected",
 

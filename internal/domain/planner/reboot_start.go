@@ -88,6 +88,8 @@ func (rr *rebootRollout) deferral(n *node) api.Deferral {
 		return api.DeferredDisconnected
 	case n.input.Held:
 		return api.DeferredHeld
+	case n.input.Paused:
+		return api.DeferredPaused
 	case n.input.State == api.NodeInitializing || n.input.Seen == nil:
 		return api.DeferredNotInService
 	}

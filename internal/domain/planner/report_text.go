@@ -237,6 +237,8 @@ const (
 	variableRestartWaits     lineKind = "%s on %s must restart for a change in %s: %s"
 	restartedForVariable     lineKind = "%s on %s is restarted for a change in %s"
 	startsUnasked            lineKind = "%s on %s now starts after a boot without asking the control plane"
+	revokedWhilePaused       lineKind = "%s on %s loses revoked access, although its node's configuration is paused"
+	unverifiedWhilePaused    lineKind = "%s on %s is not verified while its node's configuration is paused"
 	unverifiedWhileHeld      lineKind = "%s on %s is not verified while its node is held"
 	unverifiedWhileLocked    lineKind = "%s on %s is not verified while its disk is locked"
 	verificationAwaitsCalm   lineKind = "%s on %s is not verified yet: %s"

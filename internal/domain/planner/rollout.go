@@ -329,6 +329,9 @@ func (p *plan) detectFailures(mod *moduleState) {
 		if n.rebooting || pl.InMigration() { // a reboot or migration has its own verification
 			continue
 		}
+		if n.isConfigPaused() { // what happens there says nothing about the revision
+			continue
+		}
 		reason := ""
 		switch v := pl.Unverified; {
 		case v == nil:
@@ -470,10 +473,10 @@ func (p *plan) measureProgress(mod *moduleState) (c progress) {
 }
 
 // hasBegunVerification reports whether the deadline of verification v, for a placement on node n, has
-// begun to run. It has not if the node has been unreachable since the placement was changed, or is no
-// longer approved.
+// begun to run. It has not if the node has been unreachable since the placement was changed, is no
+// longer approved, or is paused.
 func hasBegunVerification(n *node, v *api.Verification) bool {
-	return !v.StartedAt.IsZero() && !n.isUnapproved()
+	return !v.StartedAt.IsZero() && !n.isUnapproved() && !n.isConfigPaused()
 }
 
 // countUnverified adds placement r, which has the desired revision and is being verified, to the counts in c.
@@ -515,6 +518,8 @@ func (p *plan) deferReason(n *node, pl *api.BlueprintPlacement) string {
 		return "its node is " + describePolicy(n.input.Policy)
 	case n.input.Disconnected:
 		return "its node is disconnected"
+	case n.input.Paused:
+		return configPausedReason
 	}
 	return ""
 }

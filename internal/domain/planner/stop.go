@@ -52,6 +52,8 @@ type stopCause struct {
 	// skipData skips the checks against data loss. It is for removals whose data is retained, or that
 	// have none.
 	skipData bool
+	// waitsForPause keeps the stop from happening while the node's configuration is paused.
+	waitsForPause bool
 	// ifServing, if set, takes the place of this cause for a placement that may have clients.
 	ifServing *stopCause
 }
@@ -59,20 +61,20 @@ type stopCause struct {
 var (
 	// The placement gets a new version of its module or of a secret, or a new value of a variable that
 	// the blueprint records for it.
-	forUpdate = stopCause{effect: restart, dns: api.WithdrawForRestart, inRollout: true, batched: true}
+	forUpdate = stopCause{effect: restart, dns: api.WithdrawForRestart, inRollout: true, batched: true, waitsForPause: true}
 	// Like forUpdate, for a placement that is down, or whose node gets no declarations for now.
-	forRepair = stopCause{effect: restart, dns: api.WithdrawForRestart, skipBudget: true}
+	forRepair = stopCause{effect: restart, dns: api.WithdrawForRestart, skipBudget: true, waitsForPause: true}
 	// A placement that has not been verified as serving since its last change gets another attempt. If
 	// its node reverted that change, it may be serving with the old version, and then the disruption
 	// budget applies.
-	forRetry = stopCause{effect: restart, skipBudget: true, ifServing: &forUpdate}
+	forRetry = stopCause{effect: restart, skipBudget: true, waitsForPause: true, ifServing: &forUpdate}
 	// The blueprint only records what has already happened: the placement lost its transient disk, or
 	// its node reverted a change.
 	forCatchUp = stopCause{effect: restart, skipBudget: true}
 	// The placement's transient disk is being removed.
-	forDiskChange = stopCause{effect: restart, dns: api.WithdrawForRestart}
+	forDiskChange = stopCause{effect: restart, dns: api.WithdrawForRestart, waitsForPause: true}
 	// An operator asked to restart the placement, or to stop its guest.
-	forRequestedRestart = stopCause{effect: restart, dns: api.WithdrawForRestart}
+	forRequestedRestart = stopCause{effect: restart, dns: api.WithdrawForRestart, waitsForPause: true}
 	forRequestedStop    = stopCause{effect: halt, dns: api.WithdrawForRestart}
 
 	// The node is being drained.
@@ -92,12 +94,12 @@ var (
 	// A replica with the new version has replaced the placement.
 	forSurge = stopCause{effect: remove, dns: api.WithdrawForRemoval, batched: true, reliesOnOthers: true}
 	// The module's labels or pins no longer select the placement's node or disk.
-	forUnselect = stopCause{effect: remove, dns: api.WithdrawForRemoval, inRollout: true}
+	forUnselect = stopCause{effect: remove, dns: api.WithdrawForRemoval, inRollout: true, waitsForPause: true}
 	// The node is being removed. Its placements with an evacuate command go first, and then all the rest.
 	forHandOver    = stopCause{effect: remove, dns: api.WithdrawForRemoval, wholeNode: true}
 	forNodeRemoval = stopCause{effect: remove, dns: api.WithdrawForDrain, wholeNode: true}
 	// An operator removed the module. The placement's data is retained.
-	forModuleRemoval = stopCause{effect: remove, dns: api.WithdrawForRemoval, skipBudget: true, skipData: true}
+	forModuleRemoval = stopCause{effect: remove, dns: api.WithdrawForRemoval, skipBudget: true, skipData: true, waitsForPause: true}
 	// The placement neither serves nor has data of its own: it never came up, or its guest is elsewhere.
 	forDiscard = stopCause{effect: remove, skipBudget: true, skipData: true}
 	// The database was restored, and another node may be running the placement; see holdBackAccepted.
@@ -157,6 +159,9 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 		s.cause = *other
 	}
 	cause, n := s.cause, s.n
+	if cause.waitsForPause && n.isConfigPaused() {
+		return stopWait{reason: configPausedReason}
+	}
 	checksData := cause.effect == remove && !cause.skipData
 	isRolloutForced := cause.inRollout && p.moduleState(n.planned.Placements[s.indexes[0]].Module).isForced()
 	isNodeForced := n.isForced()

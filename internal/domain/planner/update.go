@@ -139,7 +139,7 @@ func (p *plan) updatePlacements() {
 		}
 		var replace []placementRef // to be updated by starting a replacement first
 		for _, r := range slices.Concat(byRank[:]...) {
-			if _, pl := p.resolve(r); p.updatesBySurge(mod, pl) {
+			if n, pl := p.resolve(r); p.updatesBySurge(mod, pl) && !n.isConfigPaused() {
 				replace = append(replace, r)
 			} else {
 				p.updateInPlace(mod, r)
@@ -157,6 +157,9 @@ func (p *plan) updatePlacements() {
 func (p *plan) updatePaused(mod *moduleState, r placementRef) {
 	n, pl := p.resolve(r)
 	if !pl.StopConfirmed() || !n.isReachable() || n.mustKeepModule(mod.name) {
+		return
+	}
+	if n.isConfigPaused() {
 		return
 	}
 	// If an operator has stopped all the module's virtual machines, none can try the revision first, so do
@@ -294,6 +297,9 @@ func (p *plan) updateInPlace(mod *moduleState, r placementRef) {
 func (p *plan) setRevision(n *node, pl *api.BlueprintPlacement, to api.Revision) {
 	if old := p.versionOf(pl); old != nil && p.capacityComputed {
 		n.free = n.free.Plus(old.Demand()).Minus(p.versions[versionKey{pl.Module, to.Version}].Demand())
+	}
+	if to.Version > pl.Version {
+		pl.Revocations = nil // the newer version says what access the placement has
 	}
 	pl.Version, pl.Secrets = to.Version, to.Secrets
 }

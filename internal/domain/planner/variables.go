@@ -212,7 +212,7 @@ func (p *plan) refreshInputs() {
 		for _, r := range mod.placements {
 			n, pl := p.resolve(r)
 			isRestarting := isUnverifiedRestart(pl) || p.isWithdrawn(pl, api.WithdrawForRestart)
-			if !pl.Declared() || !isRestarting {
+			if !pl.Declared() || !isRestarting || n.isConfigPaused() {
 				continue
 			}
 			// A restart on a disconnected node still counts toward the batch if the restart may have
@@ -266,6 +266,8 @@ func (p *plan) refreshPlacement(mod *moduleState, r placementRef, restarting *in
 	needsSlot := n.needsBudget(r.at) && !isUnverifiedRestart(pl) && !p.isWithdrawn(pl, api.WithdrawForRestart)
 	cause, w := forUpdate, stopWait{}
 	switch {
+	case n.input.Paused:
+		w.reason = configPausedReason
 	case n.input.Held: // the node receives no declarations for now, so the change disrupts nothing
 		cause = forRepair
 	case !n.isReachable():

@@ -102,6 +102,14 @@ func (p *plan) verifyPlacement(n *node, at int) {
 		}
 		return
 	}
+	if n.isConfigPaused() && !n.up[at] { // stop the deadline, which starts again after the pause
+		if !pl.Unverified.StartedAt.IsZero() {
+			n.editPlacement(at).Unverified = &api.Verification{Restarted: pl.Unverified.Restarted}
+			p.countFlap(n, at)
+			p.reportDone(n.subjectOf(pl), unverifiedWhilePaused, pl.Name, n.title())
+		}
+		return
+	}
 	p.clearAlreadyFailing(m, n, at)
 	pl = &n.planned.Placements[at]
 

@@ -192,6 +192,9 @@ func (f *fleetFacts) checkNode(l *itemList, s *server, v *api.MachineView) {
 	default:
 		f.checkDisconnected(l, s, v, node, explainNode)
 	}
+	if n.Pause != nil {
+		l.add(api.AttentionConfigPaused, node, explain.ConfigPause(*n.Pause), "machine config resume "+name)
+	}
 	facts := f.Nodes[n.ID]
 	f.checkDisks(l, n, node, name, connected)
 	for _, key := range n.LostLabels {
@@ -220,6 +223,7 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 		message := fmt.Sprintf("its agent cannot confirm that %s is removed or stopped; repair the cause, which "+
 			"muster machine config report shows, or give it up", status.Unreleased)
 		l.add(api.AttentionApplyFailed, node, message, resource.GiveUpCommand(name, status.Unreleased))
+	case status.Outcome == resource.OutcomeKept && n.Pause != nil: // that is the purpose of the pause
 	case status.Outcome != "" && status.Outcome != resource.OutcomeOK && status.Outcome != resource.OutcomeChanged:
 		message := "last apply: " + string(status.Outcome)
 		if status.Cause != "" {
@@ -231,7 +235,7 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 		message := fmt.Sprintf("something outside muster keeps changing %s; find and stop it, and then apply again", status.RecurringDrift)
 		l.add(api.AttentionApplyFailed, node, message, resource.RetryCommand(name))
 	}
-	if status.Withheld != "" {
+	if status.Withheld != "" && n.Pause == nil { // a paused node gets the version without that access afterward
 		message := fmt.Sprintf("its declaration gives %s access that a later change revoked, so the agent withholds it; "+
 			"declare a new version, with or without that access", status.Withheld)
 		l.add(api.AttentionAccessWithheld, node, message, "machine config report "+name)

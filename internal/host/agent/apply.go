@@ -200,6 +200,9 @@ func (a *applier) applyAll() error {
 	if err := a.recordGivenUp(); err != nil {
 		return err
 	}
+	if a.Declaration.Pause != nil {
+		return a.applyPaused()
+	}
 	releaseLast, err := a.removeUndeclared()
 	if err != nil {
 		return err

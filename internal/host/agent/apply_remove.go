@@ -23,7 +23,7 @@ func (a *applier) removeUndeclared() (releaseLast []resource.Ref, err error) {
 	}
 	all := a.ledger.All()
 	unidentified := a.Declaration.FirstUnidentified()
-	undeclared := a.undeclared(all)
+	undeclared := a.withoutPaused(a.undeclared(all))
 	var deferred map[resource.Ref]bool
 	if a.Trigger == resource.TriggerRetire {
 		deferred = findDeferred(undeclared)

@@ -34,6 +34,10 @@ type Store interface {
 	// when Save returns.
 	Load() (PersistedState, error)
 	Save(h PersistedState) error
+	// LoadPause returns the node's pause. It is cheap, and notices the changes of local commands.
+	LoadPause() (Pause, error)
+	// UpdatePause durably replaces the node's pause with the result of change. No local command can come between.
+	UpdatePause(change func(Pause) Pause) error
 	// SharedCopy returns the version of the node's copy of a shared set (the DNS zone or the
 	// overlay's peers), or zero if the node has no copy.
 	SharedCopy(name string) api.SharedVersion
@@ -117,7 +121,7 @@ type ControlPlane interface {
 	// Describe sends the machine's inventory: its profile, hardware and software.
 	Describe() error
 	// Next long-polls for a newer declaration, for changes to the DNS zone or the overlay's peer list, and
-	// for commands. The caller fills in the fields CurrentGeneration, Shared and Probed of p, and Next fills
-	// in the rest. It returns ErrInterrupted if a local event ends the poll.
+	// for commands. The caller fills in the fields CurrentGeneration, Shared, Pause and Probed of p, and Next
+	// fills in the rest. It returns ErrInterrupted if a local event ends the poll.
 	Next(p api.LinkPoll) (api.LinkResponse, error)
 }

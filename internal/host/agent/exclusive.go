@@ -52,7 +52,7 @@ func (n *node) declarationToApply() *resource.Declaration {
 		h.MemberBoot = boot
 		n.saveBestEffort(h)
 	}
-	return h.ToApply(boot)
+	return n.withPause(h.ToApply(boot))
 }
 
 // markCredentialAccepted records that the control plane has accepted the credential, and schedules an

@@ -86,6 +86,9 @@ type node struct {
 	stop       stopProgress
 	shared     map[string]*sharedProgress // one entry each for the DNS zone and the overlay's peer list
 
+	pause      Pause  // as last read; whether it is in effect shows in state.Paused
+	pauseError string // why the pause cannot be read
+
 	// Applying the declaration.
 	trigger          string         // reason to reconcile now; if empty, wait for the timer
 	reconcileAt      time.Duration  // time of the next periodic reconcile
@@ -153,6 +156,7 @@ func (n *node) runOnce() error {
 	if n.unsaved {
 		n.unsaved = n.Store.Save(n.state) != nil
 	}
+	n.followPause()
 	// A declaration can require confirmation: the agent must reach the control plane within a set time
 	// after applying it. Revert such a declaration if the time has run out. A newly received declaration
 	// is always applied once first, even if saving it has used up the time.
@@ -212,6 +216,9 @@ func (n *node) idleTime() time.Duration {
 	}
 	if pending := n.state.PendingConfirm; pending != nil {
 		wait = min(wait, max(pending.Remaining(now), 0))
+	}
+	if n.state.Paused != nil {
+		wait = min(wait, n.pause.Remaining(now))
 	}
 	return wait
 }
@@ -307,6 +314,8 @@ func (n *node) apply(trigger string) {
 		n.Log(err.Error())
 		r.Trigger = trigger
 		r = n.failedReport(r, err.Error())
+	} else {
+		n.noteApplied(r)
 	}
 	r.Generation = d.Generation
 	n.clean = !isFailedOrUnknown(r.Outcome)

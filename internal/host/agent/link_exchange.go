@@ -44,6 +44,9 @@ func (n *node) poll() error {
 		return nil
 	}
 
+	if response.Pause != nil {
+		n.receivePause(*response.Pause)
+	}
 	// Save the updates to the DNS zone and the overlay's peer list.
 	for _, u := range response.Shared {
 		n.receiveShared(u)
@@ -122,7 +125,7 @@ func (n *node) exchange() (response api.LinkResponse, err error) {
 	if n.state.nextRetry() >= 0 && reported {
 		return response, nil
 	}
-	p := api.LinkPoll{CurrentGeneration: n.state.currentGeneration(), Shared: n.sharedCopies()}
+	p := api.LinkPoll{CurrentGeneration: n.state.currentGeneration(), Shared: n.sharedCopies(), Pause: n.pauseForPoll()}
 	if err := n.answerProbe(&p); err != nil {
 		return response, err
 	}

@@ -63,6 +63,9 @@ type fakeLink struct {
 	credentialErr error                           // returned by CheckCredential
 	confirm       func() (api.StopReceipt, error) // answers ConfirmStopped
 
+	pause       Pause
+	polledPause api.LinkPause // as in the last call of Next
+
 	zone, peers shared.Set
 	reloadErr   error            // returned by ApplyShared for the zone
 	reloadTime  time.Duration    // how long that takes
@@ -104,11 +107,20 @@ func (l *fakeLink) Save(h PersistedState) error {
 	l.saved = h
 	return nil
 }
+func (l *fakeLink) LoadPause() (Pause, error) { return l.pause, nil }
+func (l *fakeLink) UpdatePause(change func(Pause) Pause) error {
+	l.pause = change(l.pause)
+	return nil
+}
 func (l *fakeLink) LedgerLost() (bool, error) { return l.lost, nil }
 func (l *fakeLink) Node() string              { return l.nodeID }
 func (l *fakeLink) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
 	if l.consume() {
 		panic(errPowerLost)
+	}
+	if d.Pause != nil {
+		l.logEvent("keep %s, after boot: %t", l.state, d.Pause.AfterBoot)
+		return resource.Report{Generation: d.Generation, Trigger: trigger, Outcome: resource.OutcomeKept}, nil
 	}
 	l.state = declarationName(d)
 	l.logEvent("apply %s %s", l.state, trigger)
@@ -209,7 +221,7 @@ func (l *fakeLink) ApplyShared(_ *resource.Declaration, name string) error {
 	return l.reloadErr
 }
 func (l *fakeLink) Next(p api.LinkPoll) (api.LinkResponse, error) {
-	l.polled = p.Shared
+	l.polled, l.polledPause = p.Shared, p.Pause
 	if p.Probed {
 		l.logEvent("probed")
 	}

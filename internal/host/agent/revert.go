@@ -285,7 +285,7 @@ func (h PersistedState) retryingAll() PersistedState {
 
 // nextRetry returns the index in h.Reverts of the change that the agent may try again by itself now, or -1.
 func (h PersistedState) nextRetry() int {
-	if h.PendingConfirm != nil {
+	if h.PendingConfirm != nil || h.Paused != nil {
 		return -1
 	}
 	return slices.IndexFunc(h.Reverts, func(r RevertedPart) bool { return r.Retrying && !r.Requested })

@@ -47,6 +47,11 @@ type PersistedState struct {
 	// were allowed to start. After a reboot they wait for the control plane, but not after a mere restart
 	// of the agent.
 	MemberBoot string `json:"member_boot,omitempty"`
+	// Paused is set while the node's configuration is paused.
+	Paused *PausedState `json:"paused,omitempty"`
+	// Departed lists the resources that are still to be removed because their placement has left the
+	// node. A drain waits for that, so a pause does not keep them.
+	Departed []resource.Ref `json:"departed,omitempty"`
 }
 
 // A PendingConfirm tracks changes that are reverted unless the agent reaches the control plane
@@ -142,6 +147,8 @@ func (h PersistedState) Accept(d resource.Declaration, now Moment) (PersistedSta
 		Capability:  api.Capability,
 		Declaration: &d,
 		MemberBoot:  h.MemberBoot,
+		Paused:      h.Paused,
+		Departed:    h.departedAfter(&d),
 	}
 	if h.Retiring {
 		// Rotating a secret creates a new generation, which must not bring back a retiring node's resources.

@@ -95,6 +95,9 @@ const removalExpiry = "2"
 // PutUser creates or updates a user. The second argument is the user's present state, or nil if the user
 // does not exist.
 func (d *Driver) PutUser(want *resource.User, current resource.State) error {
+	if len(want.RevokedKeys) > 0 {
+		return d.removeKeys(want.Name, want.RevokedKeys)
+	}
 	err := d.checkPrerequisites(want)
 	if err != nil {
 		return err

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -380,6 +381,21 @@ func (d *Driver) RevokeKeys(o resource.Owned, declared []string) (bool, error) {
 		declared = strings.Split(original, "\n")
 	}
 	return u.keepOnlyKeys(declared)
+}
+
+// removeKeys removes those of a user's SSH keys that have one of the given identities, and keeps the others.
+func (d *Driver) removeKeys(name string, identities []string) error {
+	u, err := d.findUser(name)
+	if err != nil {
+		return err
+	}
+	if u == nil {
+		return nil
+	}
+	text, _, _ := u.readKeys() // keepOnlyKeys deals with a failure
+	isRevoked := func(line string) bool { return slices.Contains(identities, resource.KeyIdentity(line)) }
+	_, err = u.keepOnlyKeys(slices.DeleteFunc(strings.Split(text, "\n"), isRevoked))
+	return err
 }
 
 // keepOnlyKeys removes all but the allowed keys from authorized_keys, and reports whether there was
