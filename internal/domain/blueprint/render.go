@@ -190,12 +190,13 @@ func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resour
 		}
 		if running := runningRefs(filled); len(running) > 0 {
 			d.Workloads = append(d.Workloads, resource.Workload{ID: p.ID, Resources: running, Restart: p.RestartedIn})
-			switch {
-			case m.AsksAtBoot():
+			// A pinned module with Confirm may provide the node's connection, so it starts even before the agent.
+			startsByItself := m.StartsUnasked() && m.Confirm != ""
+			if m.IsExclusive() && !startsByItself {
 				d.Exclusive = append(d.Exclusive, p.ID)
-			case m.StartsUnasked() && m.Confirm == "":
-				// A module with Confirm may provide the node's connection, so it starts even before the agent.
-				d.Exclusive, d.Unasked = append(d.Exclusive, p.ID), append(d.Unasked, p.ID)
+				if p.Unasked && m.StartsUnasked() {
+					d.Unasked = append(d.Unasked, p.ID)
+				}
 			}
 		}
 		// Add the placement's resources. Several placements may declare the same resource, but only identically.

@@ -188,7 +188,7 @@ func RolloutDeferred(r api.Rollout) string {
 	if len(r.Deferred) == 0 {
 		return ""
 	}
-	return api.Count(len(r.Deferred), "node") + ", disconnected, drained or faulty"
+	return api.Count(len(r.Deferred), "node") + ", disconnected, drained, paused or faulty"
 }
 
 // RolloutPlacements returns a copy of the given placements, sorted so that those that need attention come first.

@@ -34,11 +34,14 @@ func Reverted(node, reason string) string {
 }
 
 // Remedies returns advice, with a command, for each problem in a node's report that needs an operator: a
-// change that the agent has reverted and will not retry by itself, or a resource that the agent
+// change that the agent has reverted and will not retry by itself, a pause, or a resource that the agent
 // cannot remove or stop.
 func Remedies(node string, r resource.Report) (all []string) {
 	if slices.ContainsFunc(r.Reverts, resource.Revert.IsStanding) {
 		all = append(all, "to try again: muster "+resource.RetryCommand(node))
+	}
+	if slices.ContainsFunc(r.Lines, func(l resource.Line) bool { return l.Paused }) {
+		all = append(all, "its configuration is paused; to end that: muster machine config resume "+node)
 	}
 	for _, l := range r.Lines {
 		if l.CanGiveUp && len(all) < maxReportItems {

@@ -150,7 +150,7 @@ type moduleState struct {
 	refused         bool     // a node that the module selects cannot take it
 	unremoved       int      // placements that are waiting to be removed
 	removing        int      // placements that are being removed, or -1 until counted
-	deferred        []string // IDs of disconnected, drained or faulty nodes that get the module later
+	deferred        []string // IDs of disconnected, drained, paused or faulty nodes that get the module later
 	probes          int      // nodes whose change waits for them to answer a probe
 	peakUpdateSlots int      // see probeLimit
 	replaced        int      // old replicas whose replacement is verified, and that have not begun to leave

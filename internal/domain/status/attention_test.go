@@ -266,6 +266,13 @@ func TestAttention(t *testing.T) {
 				{Module: "ssh", To: api.Revision{Version: 1}, Undone: &api.UndoneVersion{Version: 2, Unaccepted: true, Reason: "a typo"}},
 			}}
 		}, "module_rolled_back|module ssh||module ssh: version 2 was rolled back: a typo; add a new version, or accept that with muster module use ssh 1|muster rollout ls ssh"},
+		{func(f *Fleet, r *Records) {
+			until := time.Date(2026, 12, 1, 8, 0, 0, 0, time.UTC)
+			r.Nodes[0].Pause = &api.ConfigPause{Until: until, Reason: "INC-42", By: "operator:ada", Confirmed: true}
+			f.Health.Nodes["n1"] = api.NodeStatus{Outcome: "kept", Withheld: "user:ops"}
+		},
+			"config_paused|node n1|m001-id|node web01: its configuration is paused until 2026-12-01 08:00:00 UTC by operator:ada: INC-42|" +
+				"muster machine config resume web01"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].LostLabels = []string{"team"} },
 			"labels_lost|node n1|m001-id|node web01: a restore lost a change to its label team, which counts for no operator's selector until it is set or removed again|muster machine label web01 team=VALUE"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link.ClockSkewSeconds = -90 * 60 },

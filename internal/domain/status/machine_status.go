@@ -75,9 +75,6 @@ func (s *server) nodeStatus(c circumstances) (api.MachineStatus, string) {
 	case n.State == api.NodeInitializing:
 		intended = api.StatusSettingUp
 	}
-	if c.connected && s.node.Pause != nil {
-		return intended, joinDetails(detail, "paused")
-	}
 	if c.connected {
 		return intended, detail
 	}

@@ -16,13 +16,16 @@ const driftMemory = 24 * time.Hour
 
 // recordDrift counts a correction of drift in the resource's ledger entry o, and explains it in the report line.
 func (a *applier) recordDrift(o *resource.Owned, line *resource.Line) {
+	line.Drift = true
+	line.Reason = "changed outside muster since it was last applied"
+	if a.Trigger == TriggerPause {
+		return // an operator made the change during the pause that has just ended
+	}
 	if !a.remembersDrift(o) {
 		o.RevertCount = 0
 	}
 	o.RevertCount++
 	o.RevertedAt = new(a.machine.Now())
-	line.Drift = true
-	line.Reason = "changed outside muster since it was last applied"
 	markRecurring(o, line)
 }
 

@@ -48,13 +48,13 @@ func TestPauseLeavesEveryKindAsItIs(t *testing.T) {
 	}
 }
 
-// An accountMachine changes only the named fields of a user, as the real driver does.
-type accountMachine struct {
+// A keyedMachine changes only the named fields of a user, as the real driver does.
+type keyedMachine struct {
 	*machine
 	keys *[]string
 }
 
-func (m accountMachine) Update(r *resource.Resource, _ string, _ resource.State) error {
+func (m keyedMachine) Update(r *resource.Resource, _ string, _ resource.State) error {
 	*m.keys = slices.DeleteFunc(*m.keys, func(key string) bool { return slices.Contains(r.User.RevokedKeys, resource.KeyIdentity(key)) })
 	maps.Copy(m.resources[r.Ref()], r.User.State())
 	return nil
@@ -72,7 +72,7 @@ func TestPauseRevokesAccessAndKeepsEdits(t *testing.T) {
 
 	d := parseDeclaration(t, fmt.Sprintf(text, "adm, video", testKey, "/bin/zsh", ""))
 	d.Pause = &resource.Pause{Revocations: PersistedState{Declaration: parseDeclaration(t, before)}.revocationsAfter(d)}
-	r, err := Apply(Work{Declaration: d}, accountMachine{m, &keys}, l)
+	r, err := Apply(Work{Declaration: d}, keyedMachine{m, &keys}, l)
 	if err != nil {
 		t.Fatal(err)
 	}

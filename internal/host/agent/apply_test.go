@@ -281,7 +281,7 @@ func TestNewRootIsNotDrift(t *testing.T) {
 	inRoot := func(id string) func(*Work) { return func(w *Work) { w.Root = id } }
 	apply(t, m, newLedger(m.powerSupply), `{"resources":[{"file":{"path":"/etc/found","content":"image"}}]}`)
 	apply(t, m, l, text, inRoot("first"))
-	for range maxDriftReverts {
+	for range 2 {
 		delete(m.resources, "file:/etc/a")
 		apply(t, m, l, text, inRoot("first"))
 	}

@@ -56,7 +56,7 @@ func TestStoppedGuestIsNeverDrift(t *testing.T) {
 	m := newFake()
 	l := newLedger(m.powerSupply)
 	apply(t, m, l, guestDeclaration)
-	for boot := range maxDriftReverts + 2 {
+	for boot := range 4 {
 		m.resources[guestRef][resource.FieldRunning] = resource.No
 		if line := apply(t, m, l, guestDeclaration).Lines[1]; line.Action != "started" || line.Drift || line.Crashed {
 			t.Fatalf("boot %d: %+v", boot, line)

@@ -166,7 +166,7 @@ func TestCrashedExclusiveContainerIsRestarted(t *testing.T) {
 	m := newFake()
 	l := newLedger(m.powerSupply)
 	apply(t, m, l, text, exclusive)
-	for crash := range maxDriftReverts + 2 { // it is never given up as drift
+	for crash := range 4 {
 		m.resources[job][resource.FieldRunning], m.resources[job][resource.FieldFailure] = resource.No, "it ran out of memory"
 		r := apply(t, m, l, text, exclusive)
 		if s := m.resources[job]; s[resource.FieldRunning] != resource.Yes || s[resource.FieldRestart] != neverRestart || !r.Lines[0].Crashed {

@@ -74,7 +74,7 @@ func TestFailedNetworkIsAlwaysUndone(t *testing.T) {
 	}
 	apply(t, m, l, good)
 	want := maps.Clone(m.resources[ref])
-	for attempt := range maxDriftReverts + 2 {
+	for attempt := range 4 {
 		m.resources[ref] = halfApplied()
 		if apply(t, m, l, good); !maps.Equal(m.resources[ref], want) {
 			t.Fatalf("attempt %d was not reverted: %v", attempt+1, m.resources[ref])

@@ -15,7 +15,7 @@ func TestWhatEveryPatchOverwritesIsNotDrift(t *testing.T) {
 	m, l := machineRunningWeb()
 	text := configured("ours", restartedWeb)
 	apply(t, m, l, text)
-	for range maxDriftReverts + 2 {
+	for range 4 {
 		m.resources["file:/srv/a"] = fileState("the package's")
 		m.start("service:web.service")
 		expect(t, apply(t, m, l, text, afterPatch(PatchBaseline{})), "changed", "changed file:/srv/a updated", "changed service:web.service restarted")

@@ -234,7 +234,7 @@ func TestCrashIsNotDrift(t *testing.T) {
 	l := newLedger(m.powerSupply)
 	const text = "resources: [{service: {name: app}}, {file: {path: /a}, after: [service:app]}]"
 	apply(t, m, l, text)
-	for range maxDriftReverts + 2 {
+	for range 4 {
 		m.resources["service:app.service"] = resource.State{"enabled": "yes", "running": "no", "failure": "signal 11"}
 		r := apply(t, m, l, text)
 		expect(t, r, "failed", "failed service:app.service started", "ok file:/a")

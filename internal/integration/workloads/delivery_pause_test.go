@@ -17,7 +17,7 @@ func TestPauseOfConfiguration(t *testing.T) {
 		poll := func(capability int, copy api.LinkPause) *api.LinkPause {
 			p.Helper()
 			request := api.LinkPoll{Version: "1", Capability: capability, BootID: "b1", Pause: copy}
-			q, err := p.Delivery.BeginPoll(ctx, api.Caller{NodeID: h.Node}, request)
+			q, err := p.Control.Delivery.BeginPoll(ctx, api.Caller{NodeID: h.Node}, request)
 			p.OK(err)
 			defer q.End()
 			a, _, err := q.Check(ctx)
@@ -64,7 +64,7 @@ func TestPauseOfConfiguration(t *testing.T) {
 		local.Local++
 		poll(api.Capability, local)
 		expectReason("after another change on the node", "on the node")
-		p.OK(p.Delivery.Write(ctx, "expiring", p.Clock().Add(api.MaxPause+time.Minute), api.SystemCaller, func(t *store.Tx) error {
+		p.OK(p.Control.Delivery.Write(ctx, "expiring", p.Clock().Add(api.MaxPause+time.Minute), api.SystemCaller, func(t *store.Tx) error {
 			return ErrorOf(delivery.ExpirePause(t, h.Node))
 		}))
 		expectReason("after a week", "")
