@@ -203,6 +203,8 @@ func fillAllTables(t testing.TB, s *Fixture) {
 func fillLaterTables(t testing.TB, s *Fixture) {
 	t.Helper()
 	ctx := t.Context()
+	ExecSQL(t, s, `INSERT INTO clock (id, document) VALUES (1, '{}')`)
+	ExecSQL(t, s, `INSERT INTO bmc_refusals (account, refusals, proven, refused_at) VALUES ('admin@10.0.0.9', 1, 0, 1)`)
 	Must[api.Window](t)(s.At(StartTime, Ada).OpenWindow(ctx, api.EnrollmentWindow, api.OpenWindowRequest{Duration: 600}))
 	IssueToken(t, s, api.IssueEnrollmentTokenRequest{Comment: "rack 7"})
 	Must[api.AgentPackage](t)(s.Images.SavePackage(ctx, StartTime, Ada, api.PackageRef{Version: "1.0.0", Arch: "amd64", Format: api.DebPackage},

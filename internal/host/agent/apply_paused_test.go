@@ -23,7 +23,7 @@ func TestPauseLeavesEveryKindAsItIs(t *testing.T) {
 		{`user: {name: a, shell: /bin/sh}`, `user: {name: a, shell: /bin/zsh}`, resource.FieldShell},
 		{`group: {name: a, gid: 700}`, `group: {name: a, gid: 701}`, resource.FieldGID},
 		{`service: {name: a}`, `service: {name: a, enabled: false}`, resource.FieldRunning},
-		{`container: {name: a, image: one}`, `container: {name: a, image: two}`, resource.FieldRunning},
+		{`container: {name: app, image: one}`, `container: {name: app, image: two}`, resource.FieldRunning},
 	} {
 		t.Run(tc.before, func(t *testing.T) {
 			m := newFake()
