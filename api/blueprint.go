@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 )
 
 // BlueprintService manages blueprints and the target, which is the blueprint being executed.
@@ -149,6 +150,9 @@ type BlueprintPlacement struct {
 	// replica may start without data; every other replica joins an existing one. If the module uses
 	// placement.first, the mark is cleared once the replica has been up.
 	First bool `json:"first,omitempty"`
+	// Unasked is set once the node's declaration says that the placement starts after a boot without
+	// asking the control plane. Declarations from before version 0.2.0 do not say so.
+	Unasked bool `json:"unasked,omitempty"`
 	// Disk is the ID of the disk that holds the placement's durable data. Transient is the ID of
 	// the disk for data that the placement can afford to lose. The agent finds the two disks by
 	// DiskIdentity and TransientIdentity; see Disk.Identity.
@@ -176,6 +180,9 @@ type BlueprintPlacement struct {
 	// that lists placements, such as peers, the value in Inputs is a key of Blueprint.Groups.
 	Inputs  map[string]string `json:"inputs,omitempty"`
 	Secrets map[string]int64  `json:"secrets,omitempty"`
+	// Revocations lists the access that the placement's version grants, and that was taken away while
+	// a pause of its node kept the placement from being updated. It is shared between blueprints.
+	Revocations []resource.Revocation `json:"revocations,omitempty"`
 	// Unverified is set from a start or restart until the placement has stayed healthy for as long
 	// as a rollout requires. It is shared between blueprints and must not be modified.
 	Unverified *Verification `json:"unverified,omitempty"`

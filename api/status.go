@@ -258,6 +258,7 @@ const (
 	AttentionClockSkew          AttentionKind = "clock_skew"
 	AttentionWebhookFailing     AttentionKind = "webhook_failing"
 	AttentionAwaitingApproval   AttentionKind = "awaiting_approval"
+	AttentionConfigPaused       AttentionKind = "config_paused"
 	AttentionRolloutPaused      AttentionKind = "rollout_paused"
 	AttentionDrainWaiting       AttentionKind = "drain_waiting"
 	AttentionDataWaiting        AttentionKind = "data_waiting"
@@ -288,7 +289,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionLabelsLost, AttentionSecurityUpdates, AttentionUpdatesUnknown, AttentionNoSecuritySource,
 	AttentionAutomaticUpdates, AttentionRebootNeeded, AttentionImageOutdated, AttentionAwaitingApproval,
 	AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
-	AttentionGuestStopped, AttentionJobSlow, AttentionHardwareDiffers,
+	AttentionConfigPaused, AttentionGuestStopped, AttentionJobSlow, AttentionHardwareDiffers,
 }
 
 // Severity returns the severity of the items of this kind.
@@ -301,7 +302,7 @@ func (k AttentionKind) Severity() Severity {
 		AttentionStorageFull, AttentionModuleDown:
 		return SeverityCritical
 	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending,
-		AttentionDataLeftBehind, AttentionGuestStopped, AttentionJobSlow, AttentionHardwareDiffers:
+		AttentionDataLeftBehind, AttentionConfigPaused, AttentionGuestStopped, AttentionJobSlow, AttentionHardwareDiffers:
 		return SeverityInfo
 	}
 	return SeverityWarning

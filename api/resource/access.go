@@ -67,7 +67,7 @@ func (r *Resource) Access(module string) []Access {
 	}
 	all := []Access{{Module: module, User: u.Name}}
 	for _, line := range u.SSHKeys {
-		all = append(all, Access{Module: module, User: u.Name, Key: keyIdentity(line)})
+		all = append(all, Access{Module: module, User: u.Name, Key: KeyIdentity(line)})
 	}
 	for _, group := range append([]string{u.Group}, u.Groups...) {
 		if group != "" {
@@ -80,24 +80,14 @@ func (r *Resource) Access(module string) []Access {
 // accessPaths matches the paths that decide who may log in or become root.
 var accessPaths = regexp.MustCompile(`authorized_(keys|principals)|/\.ssh(/|$)|/\.k5login$|/etc/(ssh|dropbear|sudoers|doas|pam\.|security|polkit-1)`)
 
-// ControlsAccess reports whether tampering with r on the machine could give someone access: r is an
-// account, contains a secret or SSH public keys, or configures logins.
-func (r *Resource) ControlsAccess() bool {
-	const publicKeyStart = " AAAA" // an SSH public key starts with three zero bytes, which are AAAA in base64
-	if r.File != nil && strings.Contains(r.File.Content+r.File.Template, publicKeyStart) {
-		return true
-	}
-	return r.Kind().IsAccount() || r.IsSecret() || accessPaths.MatchString(r.Path())
-}
-
 // ControlsLogins reports whether the resource decides who may log in or become root: it is an account,
 // or a path such as an authorized_keys or sudoers file.
 func (ref Ref) ControlsLogins() bool {
 	return ref.Kind().IsAccount() || ref.Kind().IsPath() && accessPaths.MatchString(ref.Key())
 }
 
-// keyIdentity returns the hash of a line of authorized_keys without its comment.
-func keyIdentity(line string) string {
+// KeyIdentity returns the hash of a line of authorized_keys without its comment.
+func KeyIdentity(line string) string {
 	words := strings.Fields(line)
 	if i := indexOfSSHKey(words); i >= 0 {
 		words = words[:i+1]
@@ -156,7 +146,7 @@ func (d *Declaration) WithoutRevoked(revocations []Revocation) (_ *Declaration, 
 		}
 		u := *r.User
 		u.SSHKeys = slices.DeleteFunc(slices.Clone(u.SSHKeys), func(line string) bool {
-			return withhold(Access{Key: keyIdentity(line)})
+			return withhold(Access{Key: KeyIdentity(line)})
 		})
 		u.Groups = slices.DeleteFunc(slices.Clone(u.Groups), func(g string) bool { return withhold(Access{Group: g}) })
 		if u.Group != "" && withhold(Access{Group: u.Group}) {

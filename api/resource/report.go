@@ -82,8 +82,11 @@ type Line struct {
 	// Drift means that the resource matched its declaration and was then changed
 	// outside muster.
 	Drift bool `json:"drift,omitempty"`
-	// RecurringDrift means that the same drift came back after the agent reverted it.
+	// RecurringDrift means that the agent has recently had to correct drift of the resource more than once.
 	RecurringDrift bool `json:"fought,omitempty"`
+	// Paused marks a resource that differs from its declaration, and is kept as it is because the node's
+	// configuration is paused. Drift is also set if the declaration has not changed since it was applied.
+	Paused bool `json:"paused,omitempty"`
 	// Withheld marks a user whose declared account, SSH key or group membership the agent has left
 	// out, because a later change revoked that access.
 	Withheld bool `json:"withheld,omitempty"`
@@ -107,11 +110,8 @@ func (l Line) Released() bool {
 // IsPending reports whether the resource has no result yet, because the apply has not finished with it.
 func (l Line) IsPending() bool { return l.InProgress && l.Outcome == OutcomeUnknown && !l.Locked }
 
-// IsUnenforced reports whether the agent has stopped correcting a recurring change to the resource.
-func (l Line) IsUnenforced() bool { return l.RecurringDrift && l.Outcome == OutcomeKept }
-
 // RetryCommand returns the command, without "muster", that makes a node's agent retry the changes
-// that it has reverted, and resume correcting the resources whose drift kept coming back.
+// that it has reverted, and start its count of recurring drift over.
 func RetryCommand(node string) string { return "machine config report " + node + " --now" }
 
 // GiveUpCommand returns the command, without "muster", that makes a node's agent forget a resource

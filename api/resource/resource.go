@@ -71,6 +71,9 @@ type Declaration struct {
 	// Exclusive lists the placements that may have been replaced while the node was down. After a
 	// boot, their workloads start only once the control plane has accepted the node's credential.
 	Exclusive []string `json:"exclusive,omitempty"`
+	// Unasked lists the placements in Exclusive that the agent starts even if the control plane does
+	// not answer. Only a machine that knows that it was expunged leaves them stopped.
+	Unasked []string `json:"unasked,omitempty"`
 	// Commands has an entry for each placement whose module has commands. Only the planner sets
 	// it.
 	Commands []PlacementCommands `json:"commands,omitempty"`
@@ -83,10 +86,23 @@ type Declaration struct {
 	// IsPatching means that package updates are being installed, so that an apply only stops workloads
 	// and revokes access. The agent fills this field in, and it is neither sent nor saved.
 	IsPatching bool `json:"-"`
+	// Pause is set while the node's configuration is paused. The agent fills this field in, and it is
+	// neither sent nor saved.
+	Pause *Pause `json:"-"`
 	// SecretVersions says which version of each secret a secret file's template uses. The keys are the
 	// file's Ref and then the secret's name. The default is the newest version. Only the control
 	// plane sets and reads this field.
 	SecretVersions map[Ref]map[string]int64 `json:"secret_versions,omitempty"`
+}
+
+// A Pause tells an apply to leave the machine as it is, and holds what it needs to know for the exceptions.
+type Pause struct {
+	// AfterBoot is set if this is the first apply since the machine rebooted.
+	AfterBoot bool
+	// Revocations lists the access that declarations have taken away.
+	Revocations []Revocation
+	// Departed lists the undeclared resources whose placement has left the node, or is leaving it.
+	Departed []Ref
 }
 
 // A Resource has exactly one kind field set, plus options that apply to all kinds.

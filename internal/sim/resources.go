@@ -267,6 +267,13 @@ func (g *FakeResources) Update(r *resource.Resource, text string, _ resource.Sta
 	if r.KeepsContent() {
 		want[resource.FieldContent] = cmp.Or(g.Entries[r.Ref()].State[resource.FieldContent], resource.Hash(""))
 	}
+	if r.User != nil && r.User.RevokedKeys != nil {
+		rendered.User = new(*g.Entries[r.Ref()].From.User)
+		rendered.User.SSHKeys = slices.DeleteFunc(slices.Clone(rendered.User.SSHKeys), func(line string) bool {
+			return slices.Contains(r.User.RevokedKeys, resource.KeyIdentity(line))
+		})
+		want[resource.FieldSSHKeys] = resource.FormatSSHKeys(rendered.User.AuthorizedKeys())
+	}
 	if r.User != nil {
 		want = g.userWith(r.Ref(), want)
 	}

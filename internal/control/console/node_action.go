@@ -173,12 +173,14 @@ var nodeActions = []machineAction{
 		"The agent generates a new key pair and obtains a new certificate. "+
 			"The old credentials stay valid until the new ones are first used.",
 	),
+	pauseAction,
+	resumeAction,
 	agentCommand(
 		"node-apply", "Apply now",
 		api.CommandReportNow,
 		"machine config report --now",
 		"The agent applies its declaration again and reports the result. "+
-			"It enforces what it had stopped correcting, and every change that it had reverted is tried again.",
+			"Every change that it had reverted is tried again.",
 	),
 	{
 		action: action{

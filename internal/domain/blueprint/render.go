@@ -195,8 +195,13 @@ func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resour
 		}
 		if running := runningRefs(filled); len(running) > 0 {
 			d.Workloads = append(d.Workloads, resource.Workload{ID: p.ID, Resources: running, Restart: p.RestartedIn})
-			if m.AsksAtBoot() {
+			// A pinned module with Confirm may provide the node's connection, so it starts even before the agent.
+			startsByItself := m.StartsUnasked() && m.Confirm != ""
+			if m.IsExclusive() && !startsByItself {
 				d.Exclusive = append(d.Exclusive, p.ID)
+				if p.Unasked && m.StartsUnasked() {
+					d.Unasked = append(d.Unasked, p.ID)
+				}
 			}
 		}
 		// Add the placement's resources. Several placements may declare the same resource, but only identically.
@@ -219,6 +224,11 @@ func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resour
 	}
 	d.Resources = resource.SortForDelivery(d.Resources)
 	limited, _ := d.WithoutRevoked(d.Revocations) // the list of the withheld access is not needed
+	// The agent withholds the access that was revoked during a pause. It can leave out a whole account, whereas
+	// a declaration that is sent without the account could be invalid.
+	for _, p := range placements {
+		limited.Revocations = append(limited.Revocations, p.Revocations...)
+	}
 	return *limited, nil
 }
 

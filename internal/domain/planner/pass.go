@@ -285,6 +285,10 @@ func (p *plan) disrupt() {
 	// current variables, and the lists of each module's members, which are final only now.
 	p.updateVariables()
 	p.refreshInputs()
+
+	// These steps restart nothing, and need each placement's final version.
+	p.revokeOnPausedNodes()
+	p.declareUnasked()
 }
 
 // recordOutcome is the fifth phase. It records which module commands the agents must run, the progress

@@ -33,7 +33,7 @@ func TestExclusiveWorkloadsWaitAfterBoot(t *testing.T) {
 	if policy := m.resources[job][resource.FieldRestart]; policy != "no" {
 		t.Fatalf("the runtime would start the container at boot: its restart policy is %s", policy)
 	}
-	for boot := range 2 * (maxDriftReverts + 1) {
+	for boot := range 4 {
 		m.resources[cron][resource.FieldRunning], m.resources[job][resource.FieldRunning] = resource.No, resource.No
 		trigger := triggerStart
 		if partitioned := boot%2 == 0; partitioned {
@@ -65,6 +65,10 @@ func TestEveryApplyHoldsBackExclusiveWorkloads(t *testing.T) {
 	h := exclusiveState(t, "")
 	expunged := h
 	expunged.CutOff = "expunged"
+	pinned := exclusiveState(t, "")
+	pinned.Declaration.Unasked = pinned.Declaration.Exclusive
+	expungedPinned := pinned
+	expungedPinned.CutOff = "expunged"
 	local := &resource.Declaration{Resources: h.Declaration.Resources}
 	for name, c := range map[string]struct {
 		work   Work
@@ -73,6 +77,8 @@ func TestEveryApplyHoldsBackExclusiveWorkloads(t *testing.T) {
 		"the same boot":                  {Work{Declaration: h.ToApply("b1")}, true},
 		"another boot":                   {Work{Declaration: h.ToApply("b2")}, false},
 		"the declaration as it is saved": {Work{Declaration: h.Declaration}, false},
+		"pinned, in another boot":        {Work{Declaration: pinned.ToApply("b2")}, true},
+		"pinned, and expunged":           {Work{Declaration: expungedPinned.ToApply("b2")}, false},
 		"an expunged machine":            {Work{Declaration: expunged.ToApply("b1")}, false},
 		"a local file in the same boot":  {Work{Declaration: local, Local: true, Saved: h.ToApply("b1")}, true},
 		"a local file in another boot":   {Work{Declaration: local, Local: true, Saved: h.ToApply("b2")}, false},
@@ -160,7 +166,7 @@ func TestCrashedExclusiveContainerIsRestarted(t *testing.T) {
 	m := newFake()
 	l := newLedger(m.powerSupply)
 	apply(t, m, l, text, exclusive)
-	for crash := range maxDriftReverts + 2 { // it is never given up as drift
+	for crash := range 4 {
 		m.resources[job][resource.FieldRunning], m.resources[job][resource.FieldFailure] = resource.No, "it ran out of memory"
 		r := apply(t, m, l, text, exclusive)
 		if s := m.resources[job]; s[resource.FieldRunning] != resource.Yes || s[resource.FieldRestart] != neverRestart || !r.Lines[0].Crashed {

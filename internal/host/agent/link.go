@@ -83,6 +83,9 @@ type node struct {
 	stop       stopProgress
 	shared     map[string]*sharedProgress // one entry each for the DNS zone and the overlay's peer list
 
+	pause      Pause  // as last read; whether it is in effect shows in state.Paused
+	pauseError string // why the pause cannot be read
+
 	// Applying the declaration.
 	trigger          string         // reason to reconcile now; if empty, wait for the timer
 	reconcileAt      time.Duration  // time of the next periodic reconcile
@@ -152,6 +155,7 @@ func (n *node) runOnce() error {
 	if n.unsaved {
 		n.unsaved = n.Store.Save(n.state) != nil
 	}
+	n.followPause()
 	// A declaration can require confirmation: the agent must reach the control plane within a set time
 	// after applying it. Revert such a declaration if the time has run out.
 	pending := n.runningConfirm()
@@ -223,6 +227,9 @@ func (n *node) idleTime() time.Duration {
 	}
 	if pending := n.runningConfirm(); pending != nil {
 		wait = min(wait, max(pending.Remaining(now), 0))
+	}
+	if n.state.Paused != nil {
+		wait = min(wait, n.pause.Remaining(now))
 	}
 	return wait
 }
@@ -331,6 +338,8 @@ func (n *node) apply(trigger string) {
 		n.Log(err.Error())
 		r.Trigger = cmp.Or(r.Trigger, trigger)
 		r = n.failedReport(r, err.Error())
+	} else {
+		n.noteApplied(r)
 	}
 	r.Generation = d.Generation
 	n.clean = !isFailedOrUnknown(r.Outcome) && !n.isApplying
