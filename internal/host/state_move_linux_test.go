@@ -45,11 +45,12 @@ func TestStateMoveIsReported(t *testing.T) {
 	} {
 		stopped, applies := false, 0
 		l := &linuxNode{e: &env{out: io.Discard}, dir: t.TempDir(), stop: func() { stopped = true }, releaseRunLock: func() error { return nil }}
-		r, err := l.applyAndMoveState(m, func(s *store) (resource.Report, error) {
+		l.workers = &workers{}
+		r, err := l.applyAndMoveState(m, func(*store) (resource.Report, error) {
 			if applies++; applies > 1 {
 				return resource.Report{Outcome: "ok", Lines: []resource.Line{{Ref: "disk:/d", Outcome: "ok", Action: "forgotten"}, {Ref: "file:/new", Outcome: "ok"}}}, nil
 			}
-			s.stateDisk = "/d"
+			l.workers.stateDisk.Store(new("/d"))
 			return resource.Report{Outcome: "failed", Lines: []resource.Line{
 				{Ref: "file:/old", Outcome: "changed", Action: "removed"}, {Ref: "disk:/d", Outcome: "failed"}, {Ref: "file:/new", Outcome: "changed", Action: "created"}}}, nil
 		})

@@ -234,9 +234,6 @@ func (a *applier) applyAll() error {
 	if err := a.recordGivenUp(); err != nil {
 		return err
 	}
-	if a.Declaration.Pause != nil {
-		return a.applyPaused()
-	}
 	releaseLast, err := a.removeUndeclared()
 	if err != nil {
 		return err
@@ -281,6 +278,9 @@ func (a *applier) applyAll() error {
 // applyAndVerify applies the declared resource r, whose reference is ref, and returns its line for the
 // report. It returns only errors of the ledger.
 func (a *applier) applyAndVerify(r *resource.Resource, ref resource.Ref) (resource.Line, error) {
+	if line, isKept, err := a.keepIfPaused(r); isKept || err != nil {
+		return line, err
+	}
 	entryBefore, _ := a.ledger.Get(ref)
 	line, err := a.applyGuarded(r)
 	if err != nil {
@@ -299,6 +299,7 @@ func (a *applier) applyAndVerify(r *resource.Resource, ref resource.Ref) (resour
 	if err := a.revokeKeysAnyway(r, &line); err != nil {
 		return line, err
 	}
+	a.revokeGroupsAnyway(r, &line)
 	if isApplyFailure(line) {
 		a.failures[ref] = line.Outcome
 		diskFailed := r.Disk != nil && line.Outcome == resource.OutcomeFailed
@@ -357,8 +358,10 @@ func (a *applier) firstFailed(refs []resource.Ref) (resource.Ref, bool) {
 // ledger of owned resources, and records an intent: that the agent is about to create
 // or adopt it. This lets the agent recognize as its own a service that its package
 // started, or a file left by a crash.
+//
+// During a pause, the few resources that are applied get their intents one by one.
 func (a *applier) recordIntents() error {
-	if a.DryRun {
+	if a.DryRun || a.isPaused() {
 		return nil
 	}
 	for i := range a.Declaration.Resources {

@@ -135,7 +135,7 @@ type BootOrder struct {
 // orderBoot tells the service manager what each service depends on, and returns the errors by unit.
 func (a *applier) orderBoot() map[string]error {
 	orderer, ok := a.machine.(BootOrderer)
-	if !ok || a.DryRun {
+	if !ok || a.DryRun || a.isPaused() {
 		return nil
 	}
 	units := map[string]*BootOrder{}

@@ -111,12 +111,13 @@ func (a *applier) beginBatch(first packageChange) ([]packageChange, error) {
 			continue
 		}
 		differing = append(differing, r.Ref())
-		if r.Ref() == resource.AgentPackage {
+		before, _ := a.ledger.Get(r.Ref())
+		waitsForPause := a.isPaused() && !a.ignoresPause(r, before)
+		if r.Ref() == resource.AgentPackage || waitsForPause {
 			continue
 		}
 		// The usual rules decide whether the agent may change the package. If so, they lead to addToBatch.
 		// If not, the package's own step reports why.
-		before, _ := a.ledger.Get(r.Ref())
 		if _, err := a.applyResource(r); err != nil {
 			return nil, err
 		}

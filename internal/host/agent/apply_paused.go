@@ -15,55 +15,30 @@ import (
 
 const reasonPaused = "left as it is, because the configuration is paused"
 
-// applyPaused takes the place of the usual stages of an apply. It returns only errors of the ledger.
-func (a *applier) applyPaused() error {
-	releaseLast, err := a.removeUndeclared()
-	if err != nil {
-		return err
-	}
-	if err := a.stopDeclared(); err != nil {
-		return err
-	}
-	dirs := a.declaredDirectories()
-	for i := range a.Declaration.Resources {
-		r := &a.Declaration.Resources[i]
-		if r.IsWorkload() {
-			a.workloadCount++
-		}
-		if err := a.applyOrKeep(r, dirs); err != nil {
-			return ledgerError(r.Ref(), err)
-		}
-	}
-	for _, ref := range releaseLast {
-		if err := a.release(ref); err != nil {
-			return ledgerError(ref, err)
-		}
-	}
-	return nil
-}
+func (a *applier) isPaused() bool { return a.Declaration.Pause != nil }
 
-// applyOrKeep applies the declared resource r if it cannot wait for the end of the pause, and otherwise only
-// reads it. It adds the line of r to the report.
-func (a *applier) applyOrKeep(r *resource.Resource, dirs map[string]resource.Ref) error {
+// keepIfPaused reports whether the declared resource r waits for the end of a pause, and if so returns its
+// line for the report. It returns only errors of the ledger.
+func (a *applier) keepIfPaused(r *resource.Resource) (line resource.Line, isKept bool, err error) {
+	if !a.isPaused() {
+		return line, false, nil
+	}
 	o, known := a.ledger.Get(r.Ref())
 	if a.Declaration.Pause.AfterBoot && known && a.wasStoppedByBoot(r, o) {
 		o.Halted = true
 		if err := a.record(o); err != nil {
-			return err
+			return line, false, err
 		}
 	}
 	if !a.ignoresPause(r, o) {
-		line := a.keepPaused(r, o)
+		line = a.keepPaused(r, o)
 		line.Ref = r.Ref()
-		a.report.Lines = append(a.report.Lines, line)
-		return nil
+		return line, true, nil
 	}
 	if known {
-		if err := a.noteDeclared(r, o); err != nil {
-			return err
-		}
+		err = a.noteDeclared(r, o)
 	}
-	return a.applyAndReport(r, r.Ref(), dirs)
+	return line, false, err
 }
 
 // wasStoppedByBoot reports whether r, with the ledger entry o, is a disk or a workload that waits for the agent

@@ -199,6 +199,33 @@ func (a *applier) revokeKeysAnyway(r *resource.Resource, line *resource.Line) er
 	return a.record(o)
 }
 
+// revokeGroupsAnyway is like revokeKeysAnyway, for the groups that the agent has given to the declared user r.
+func (a *applier) revokeGroupsAnyway(r *resource.Resource, line *resource.Line) {
+	if r.User == nil || !isFailedOrUnknown(line.Outcome) || a.DryRun {
+		return
+	}
+	o, _ := a.ledger.Get(line.Ref)
+	if !isManaged(o) || o.Pending {
+		return
+	}
+	allowed := r.User.Groups
+	if allowed == nil {
+		allowed = splitGroups(o.Found)
+	}
+	current, _ := a.machine.Read(o.Ref) // the line already says if that fails
+	isRevoked := func(group string) bool { return slices.Contains(splitGroups(o.Applied), group) && !slices.Contains(allowed, group) }
+	groups := splitGroups(current)
+	if !slices.ContainsFunc(groups, isRevoked) {
+		return
+	}
+	change := resource.User{Name: r.User.Name, Groups: slices.DeleteFunc(groups, isRevoked)}
+	if err := a.machine.Update(&resource.Resource{User: &change}, "", current); err != nil {
+		line.AddReason("it is still in groups that are no longer declared: " + err.Error())
+		return
+	}
+	line.AddReason("it has left the groups that are no longer declared all the same")
+}
+
 // releaseFields stops managing the fields of a user that are in o.Applied but no longer in the declared
 // state, want. It deletes them from o.Applied, restores their original values on the machine, and returns
 // those changes.

@@ -169,34 +169,22 @@ func probeTargets(d *resource.Declaration) (all []Target) {
 		t := findOrAdd(c.ID)
 		t.Command, t.Environment = c.Health, c.Env()
 	}
-	parts := d.Split()
+	parts, graph := d.Split(), resource.NewGraph(d)
 	for i := range d.Resources {
 		disk := &d.Resources[i]
 		if disk.Disk == nil || disk.Absent {
 			continue
 		}
+		usesDisk := func(r *resource.Resource) bool {
+			return r.Ref() == disk.Ref() || slices.Contains(graph.Disks(r.Ref()), disk.Ref())
+		}
 		for k := range all {
-			if parts[all[k].ID].Has(func(r *resource.Resource) bool { return usesDisk(r, disk) }) {
+			if parts[all[k].ID].Has(usesDisk) {
 				all[k].Disks = append(all[k].Disks, disk.Ref())
 			}
 		}
 	}
 	return all
-}
-
-// usesDisk reports whether r is the given disk, is declared after it, or has or mounts a path on it.
-func usesDisk(r, disk *resource.Resource) bool {
-	paths := []string{r.Path()}
-	if r.VM != nil {
-		paths = append(paths, r.VM.Path())
-	}
-	if r.Container != nil {
-		for _, mount := range r.Container.Mounts {
-			paths = append(paths, mount.Source)
-		}
-	}
-	isOnDisk := func(path string) bool { return strings.HasPrefix(path+"/", disk.Path()+"/") }
-	return slices.ContainsFunc(paths, isOnDisk) || slices.Contains(r.After, disk.Ref())
 }
 
 // ownWorkloads returns the services and containers that must keep running and are declared directly on

@@ -97,17 +97,18 @@ func (j *job) withdraw() {
 	j.lane.worker.Cancel()
 }
 
-// A goal holds everything in a declaration that decides what a step does. It is zero if the resource is not declared.
+// A goal holds everything in a declaration that decides what a step does.
 type goal struct {
-	resource *resource.Resource
+	resource *resource.Resource // nil if it is not declared
 	text     string // the hash of a rendered template
 	restart  int64  // see resource.Workload.Restart
 	mayStart bool
+	isPaused bool
 }
 
 func (a *applier) goalOf(ref resource.Ref) goal {
 	r := a.declared[ref]
-	g := goal{resource: r}
+	g := goal{resource: r, isPaused: a.isPaused()}
 	switch {
 	case r == nil:
 	case r.IsWorkload():
@@ -165,6 +166,9 @@ func (j *Jobs) Close() {
 // continued returns the unfinished apply if w asks for its next turn, and otherwise nil.
 func (j *Jobs) continued(w Work) *applier {
 	if j == nil || j.unfinished == nil || w.Trigger != TriggerJob {
+		return nil
+	}
+	if isPaused := w.Declaration.Pause != nil; isPaused != j.unfinished.isPaused() {
 		return nil
 	}
 	j.unfinished.Declaration.IsPatching = w.Declaration.IsPatching

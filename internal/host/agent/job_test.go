@@ -300,3 +300,33 @@ func TestUnfinishedChangeStaysRevertible(t *testing.T) {
 		t.Error("the period waits for a job of another part, want it to begin")
 	}
 }
+
+func TestHeldUserLosesRevokedGroups(t *testing.T) {
+	memberOf := func(groups ...string) resource.Resource {
+		return resource.Resource{User: &resource.User{Name: "ops", Groups: groups}}
+	}
+	m := newSlowMachine(t)
+	m.apply(declarationOf(moduleOf("tool", memberOf("adm", "sudo"))))
+	m.slow["change file:/slow"] = true
+	held := memberOf("adm")
+	held.After = []resource.Ref{"file:/broken"}
+	m.broken["file:/broken"] = "no space left on device"
+	m.apply(declarationOf(moduleOf("tool", fileWith("/broken", "1"), fileWith("/slow", "1"), held)))
+	if got, want := m.resources["user:ops"][resource.FieldGroups], "adm"; got != want {
+		t.Errorf("the user is in the groups %q, want %q", got, want)
+	}
+}
+
+func TestPauseCancelsAJob(t *testing.T) {
+	m := newSlowMachine(t)
+	m.slow["change file:/slow"] = true
+	d := declarationOf(moduleOf("tool", fileWith("/slow", "1"), fileWith("/later", "1")))
+	m.apply(d)
+
+	d.Pause = &resource.Pause{}
+	report := m.run(Work{Declaration: &d, Trigger: TriggerJob})
+	expect(t, report, resource.OutcomeKept, "kept file:/slow", "kept file:/later")
+	if len(m.blocked) > 0 {
+		t.Errorf("%d calls are blocked, want none", len(m.blocked))
+	}
+}

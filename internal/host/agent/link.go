@@ -338,7 +338,7 @@ func (n *node) apply(trigger string) {
 		n.Log(err.Error())
 		r.Trigger = cmp.Or(r.Trigger, trigger)
 		r = n.failedReport(r, err.Error())
-	} else {
+	} else if !n.isApplying {
 		n.noteApplied(r)
 	}
 	r.Generation = d.Generation

@@ -75,6 +75,9 @@ func (n *node) followPause() {
 		if !wasPaused {
 			n.Log(fmt.Sprintf("the configuration is paused for %v: %s", n.pause.Remaining(now).Round(time.Second), n.pause.Reason))
 		}
+		if !wasPaused && n.isApplying {
+			n.trigger = cmp.Or(n.trigger, TriggerPause) // cancel the jobs, which could overwrite an edit
+		}
 		if !wasPaused || n.state.PendingConfirm != nil {
 			n.saveBestEffort(n.state.pausing(n.pause.Since.Boot))
 		}

@@ -62,7 +62,7 @@ func main() {
 		var err error
 		switch {
 		case q.Put != nil:
-			err = host.Put(q.Put, q.Placement)
+			err = host.Put(context.Background(), q.Put, q.Placement)
 		case q.Remove:
 			err = host.Remove(q.Name)
 		case q.Stop:
