@@ -20,8 +20,8 @@ var newPackages = strings.Fields("tree jq htop rsync curl wget less nano tmux st
 const maxInstallRatio = 1.5
 
 // measureInstall installs newPackages with apt-get and with the agent in turn, each time in a fresh root. It prints
-// their CPU times, and adds the ratio of the medians to the goals. host is the path of muster-host inside the root.
-func (w workload) measureInstall(out io.Writer, host string, rounds int, all *measure.Goals) error {
+// their CPU times, and adds the ratio of the medians to the goals.
+func (w workload) measureInstall(out io.Writer, rounds int, all *measure.Goals) error {
 	declaration := "resources:\n"
 	for _, name := range newPackages {
 		declaration += fmt.Sprintf("  - package: {name: %s, skip_recommended: true}\n", name)
@@ -31,7 +31,7 @@ func (w workload) measureInstall(out io.Writer, host string, rounds int, all *me
 		return err
 	}
 	apt := &tool{name: "apt-get", command: slices.Concat(strings.Fields("apt-get -qq -y --no-install-recommends install"), newPackages)}
-	agent := &tool{name: "muster-host", command: []string{host, "apply", file}}
+	agent := &tool{name: "muster-host", command: []string{hostInRoot, "apply", file}}
 	for range rounds {
 		for _, t := range []*tool{apt, agent} {
 			if err := w.inFreshRoot(t.installPackages); err != nil {

@@ -69,12 +69,8 @@ func run(s settings) error {
 	if err != nil {
 		return err
 	}
-	w := workload{dir: dir, base: base, files: s.files, directories: s.directories}
-	hostInRoot, err := w.copyProgram(host)
-	if err != nil {
-		return err
-	}
-	tools, err := w.prepareTools(hostInRoot)
+	w := workload{dir: dir, base: base, host: host, files: s.files, directories: s.directories}
+	tools, err := w.prepareTools()
 	if err != nil {
 		return err
 	}
@@ -101,7 +97,7 @@ func run(s settings) error {
 		return err
 	}
 	checkGoals(&measured, tools, program.Size())
-	if err := w.measureInstall(os.Stdout, hostInRoot, s.rounds, &measured); err != nil {
+	if err := w.measureInstall(os.Stdout, s.rounds, &measured); err != nil {
 		return err
 	}
 	if s.idle > 0 {

@@ -22,6 +22,12 @@ func buildBase() (string, error) {
 		"--dpkgopt=force-unsafe-io", "--skip=cleanup/apt", "--customize-hook="+download, `--customize-hook=chroot "$1" apt-cache gencaches`)
 }
 
+// These are the paths of muster-host and of this program inside a fresh root.
+const (
+	hostInRoot = "/opt/muster-host"
+	selfInRoot = "/opt/bench-host"
+)
+
 // A freshRoot is the path of a writable copy of the base root.
 type freshRoot string
 
@@ -60,8 +66,15 @@ func (w workload) mountRoot(layers string) (freshRoot, error) {
 		mount -t proc proc root/proc
 		mount -t tmpfs tmpfs root/run
 		mkdir -p "root$2"
-		mount --bind "$2" "root$2"`
-	cmd := exec.Command("sh", "-ec", script, "sh", w.base, w.dir)
+		mount --bind "$2" "root$2"
+		touch root/opt/muster-host root/opt/bench-host
+		mount --bind "$3" root/opt/muster-host
+		mount --bind "$4" root/opt/bench-host`
+	self, err := os.Executable()
+	if err != nil {
+		return "", err
+	}
+	cmd := exec.Command("sh", "-ec", script, "sh", w.base, w.dir, w.host, self)
 	cmd.Dir = layers
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("%w: %s", err, out)
@@ -78,14 +91,4 @@ func (r freshRoot) command(args ...string) *exec.Cmd {
 		Dir:         "/",
 		SysProcAttr: &syscall.SysProcAttr{Chroot: string(r)},
 	}
-}
-
-// copyProgram copies a static program into the workload's directory, and returns the path of the copy.
-func (w workload) copyProgram(path string) (string, error) {
-	content, err := os.ReadFile(path)
-	if err != nil {
-		return "", err
-	}
-	copied := filepath.Join(w.dir, filepath.Base(path)+".program")
-	return copied, os.WriteFile(copied, content, 0o755)
 }

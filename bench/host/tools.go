@@ -25,6 +25,7 @@ var packages = strings.Fields("base-files bash coreutils dash debianutils diffut
 type workload struct {
 	dir                string
 	base               string // the Debian root that each round copies
+	host               string // the path of muster-host outside the root
 	files, directories int
 }
 
@@ -45,24 +46,15 @@ func fileContent(number string) string {
 	return b.String()
 }
 
-// prepareTools writes each tool's configuration, and returns the tools. host is the path of muster-host
-// inside the root.
-func (w workload) prepareTools(host string) (tools []*tool, err error) {
-	self, err := os.Executable()
-	if err != nil {
-		return nil, err
-	}
-	self, err = w.copyProgram(self)
-	if err != nil {
-		return nil, err
-	}
+// prepareTools writes each tool's configuration, and returns the tools.
+func (w workload) prepareTools() (tools []*tool, err error) {
 	at := func(name string) string { return filepath.Join(w.dir, name) }
 	for _, t := range []struct {
 		name, file, text string
 		command          []string
 	}{
-		{"floor", "list", w.floorList(), []string{self, "-floor", at("list")}},
-		{"muster-host", "declaration.json", w.declaration(), []string{host, "apply", at("declaration.json"), "--state", at("state")}},
+		{"floor", "list", w.floorList(), []string{selfInRoot, "-floor", at("list")}},
+		{"muster-host", "declaration.json", w.declaration(), []string{hostInRoot, "apply", at("declaration.json"), "--state", at("state")}},
 		{"CFEngine", "policy.cf", w.cfenginePolicy(), []string{"cf-agent", "-K", "-f", at("policy.cf")}},
 		{"Puppet", "site.pp", w.puppetManifest(), []string{
 			"puppet", "apply", "--confdir", at("puppet-conf"), "--vardir", at("puppet-var"), at("site.pp"),
