@@ -212,7 +212,7 @@ func (m *monitor) recordStates(ctx context.Context, states map[resource.Ref]agen
 		return
 	}
 	m.presence = presence
-	m.requestApplyIf(m.watcher.Record(states, momentOf(m.boot)))
+	m.requestApplyIf(m.watcher.Record(states, &m.tracker, momentOf(m.boot)))
 	m.recordFacts()
 }
 

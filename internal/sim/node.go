@@ -125,7 +125,7 @@ func (l *Session) Watch() bool {
 	for _, ref := range l.Watcher.Refs() {
 		states[ref] = l.node.Resources.RunState(ref)
 	}
-	if !l.Watcher.Record(states, l.Moment()) {
+	if !l.Watcher.Record(states, &l.Tracker, l.Moment()) {
 		return false
 	}
 	l.trigger = agent.TriggerMonitor

@@ -14,6 +14,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/planner"
 	"muster.internal/internal/host/hosttest"
@@ -341,10 +342,10 @@ func (f *webFleet) testCrashWithoutCheck() {
 		f.Fatalf("before the crash, its health is %+v", h)
 	}
 	m.mustExec("systemctl", "kill", "--signal=KILL", "worker")
-	f.waitUntil("the placement is unhealthy", func() bool { return !health().Healthy })
-	if got, want := health().Reason, "worker.service failed (signal 9)"; got != want {
-		f.Errorf("the reason is %q, want %q", got, want)
-	}
+	m.wantLine(m.awaitReport(func(r resource.Report) bool { return r.Outcome == resource.OutcomeFailed }),
+		"service:worker.service", "failed started crashed: its program was killed by a signal (signal 9")
+	m.mustExec("systemctl", "is-active", "worker")
+	m.awaitReport(func(r resource.Report) bool { return r.Outcome == resource.OutcomeOK })
 	f.removeModule("worker")
 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -165,9 +166,20 @@ func (m *realMachine) testNewDropIn() {
 func (m *realMachine) testCrash() {
 	m.applyDeclaration(appUnit + "- service: {name: app-1.2}")
 	for range 7 {
+		killedAt := time.Now()
 		m.mustExec("systemctl", "kill", "--signal=SEGV", "app-1.2.service")
-		m.waitUntil("the service has failed", func() bool { _, err := m.exec("systemctl", "is-failed", "app-1.2.service"); return err == nil })
-		r := m.applyAgain()
+		// The monitor restarts the service too, but ever later, so ask for applies. Either may come first.
+		var r resource.Report
+		m.waitUntil("the crash is reported", func() bool {
+			m.applyAgain()
+			reported, err := m.Admin.NodeReport(m.Context(), m.node)
+			m.mustSucceed(nil, err)
+			r = reported.Report
+			if r.Outcome == resource.OutcomeOK && reported.Notable != nil {
+				r = *reported.Notable
+			}
+			return r.Outcome == resource.OutcomeFailed && r.Finished.After(killedAt)
+		})
 		m.wantLine(r, "service:app-1.2.service", "failed started crashed: its program")
 		if !strings.Contains(fmt.Sprint(r.Lines), "signal 11, SIGSEGV") {
 			m.Errorf("the report does not name the signal: %+v", r)

@@ -306,6 +306,14 @@ func (v *verdict) isSettled() bool {
 	return v.Healthy && v.CaughtUp
 }
 
+// looksHealthy reports whether no placement that keeps the given workload running is known to be unhealthy.
+func (t *HealthTracker) looksHealthy(workload resource.Ref) bool {
+	return !slices.ContainsFunc(t.checks, func(c Target) bool {
+		v := t.verdicts[c.ID]
+		return v != nil && !v.Healthy && slices.Contains(c.Running, workload)
+	})
+}
+
 // isStale reports whether an apply has changed the placement since the verdict was reached.
 func (v *verdict) isStale() bool { return v.generation == 0 }
 
@@ -384,7 +392,8 @@ func (v *verdict) record(p Probe, now time.Time) (changed bool) {
 
 	hasCaughtUp := p.CaughtUp && !v.CaughtUp
 	servesAgain := p.Serving && !v.Passes()
-	improved := servesAgain || p.Healthy && (!v.Healthy || hasCaughtUp)
+	isHealthier := p.Healthy && (!v.Healthy || hasCaughtUp)
+	improved := servesAgain || isHealthier
 	isConclusive := wasStale || improved || v.misses == failureThreshold
 	if v.misses > 0 && isConclusive {
 		v.Probe = p

@@ -212,8 +212,8 @@ func (w *Watcher) Refs() []resource.Ref { return slices.Sorted(maps.Keys(w.subje
 func (w *Watcher) Deaths() map[resource.Ref]Death { return maps.Clone(w.deaths) }
 
 // Record compares the states of the workloads and disks in Refs with the last apply, and reports
-// whether to request an apply now. If none follows, later readings repeat the request.
-func (w *Watcher) Record(states map[resource.Ref]RunState, now Moment) (needsApply bool) {
+// whether to request an apply now. If none follows, later readings repeat the request. t has the placements' health.
+func (w *Watcher) Record(states map[resource.Ref]RunState, t *HealthTracker, now Moment) (needsApply bool) {
 	if !w.isActive {
 		return false
 	}
@@ -224,6 +224,11 @@ func (w *Watcher) Record(states map[resource.Ref]RunState, now Moment) (needsApp
 			continue
 		}
 		cause := s.observe(state, now.Up)
+		if s.crashes > 0 && !t.looksHealthy(ref) {
+			// The health shows this loop already. It may be a member of a cluster that exits until its peers
+			// are up, which has until its rollout's deadline. A reported crash would fail that rollout at once.
+			s.crashes = 0
+		}
 		hasDied := cause != "" && ref.Kind().IsWorkload()
 		if hasDied {
 			w.deaths[ref] = Death{At: now.Up, Reason: cause}

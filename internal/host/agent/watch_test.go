@@ -20,6 +20,7 @@ var (
 // A watchedNode runs a Watcher on one resource, in virtual time.
 type watchedNode struct {
 	Watcher
+	health   HealthTracker
 	declared resource.Resource
 	now      Moment
 }
@@ -34,7 +35,7 @@ func (n *watchedNode) apply(line resource.Line) {
 func (n *watchedNode) read(state RunState) (needsApply bool) {
 	delay, _ := n.NextReading(&HealthTracker{}, n.now, 0.5)
 	n.now.Up += delay
-	return n.Record(map[resource.Ref]RunState{n.declared.Ref(): state}, n.now)
+	return n.Record(map[resource.Ref]RunState{n.declared.Ref(): state}, &n.health, n.now)
 }
 
 func TestDifferenceRequestsAnApply(t *testing.T) {
@@ -115,5 +116,18 @@ func TestFailedRepairIsRepeated(t *testing.T) {
 	n.apply(resource.Line{Outcome: resource.OutcomeFailed, Differences: []resource.Difference{{Field: resource.FieldRunning}}})
 	if !n.read(stateDead) {
 		t.Error("no apply was requested for a service that was killed again while it started")
+	}
+}
+
+func TestStartingPlacementMayRestartUntilItsPeersAreUp(t *testing.T) {
+	n := &watchedNode{declared: resource.Resource{Service: &resource.Service{Name: "a.service"}}}
+	workloads := []resource.Workload{{ID: "p", Resources: []resource.Ref{n.declared.Ref()}}}
+	n.health.Applied(&resource.Declaration{Resources: []resource.Resource{n.declared}, Workloads: workloads}, resource.Report{}, n.now)
+	n.health.Record([]Probe{{Reason: "connection refused"}}, time.Unix(1, 0))
+	n.apply(lineOK)
+	for restarts := range 10 {
+		if n.read(RunState{Restarts: restarts}) {
+			t.Fatalf("an apply was requested after %d restarts, want none", restarts)
+		}
 	}
 }

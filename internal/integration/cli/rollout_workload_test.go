@@ -2,7 +2,6 @@ package cli_test
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -20,14 +19,14 @@ func TestDeadWorkloadFailsARollout(t *testing.T) {
 	const eachNode = "place: {each_node: true}"
 	for name, c := range map[string]struct {
 		fields, resources string // VERSION stands for the module's version
-		dies              resource.Ref
+		dies              string // the beginning of the reference to the workload that dies
 	}{
 		"service":   {eachNode, `{service: {name: web}}, {service: {name: workerVERSION}}`, "service:worker2.service"},
 		"timer":     {eachNode, `{service: {name: web}}, {service: {name: jobVERSION.timer}}`, "service:job2.timer"},
 		"container": {eachNode, `{service: {name: web}}, {container: {name: workerVERSION, image: worker}}`, "container:worker2"},
 		"guest": {
 			"place: {replicas: 2}, moves: live",
-			`{vm: {name: a, cpus: 1, memory_mib: VERSION56, disks: [{name: root, size_mib: 1}]}}`, "vm:a",
+			`{vm: {name: "guest{{ placement.number }}", cpus: 1, memory_mib: VERSION56, disks: [{name: root, size_mib: 1}]}}`, "vm:guest",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -36,8 +35,11 @@ func TestDeadWorkloadFailsARollout(t *testing.T) {
 			f := clitest.StartNodes(t, 2, func(cfg *dev.Config) {
 				cfg.Probe = func(target agent.Target) agent.Probe {
 					states := map[resource.Ref]agent.RunState{}
-					if target.Path == "/2" && slices.Contains(target.Running, c.dies) && probes.Add(1) > 1 {
-						states[c.dies] = agent.RunState{Problem: string(c.dies) + " has exited"}
+					for _, ref := range target.Running {
+						isFaulty := target.Path == "/2" && strings.HasPrefix(string(ref), c.dies)
+						if isFaulty && probes.Add(1) > 1 {
+							states[ref] = agent.RunState{Problem: string(ref) + " has exited"}
+						}
 					}
 					return target.Judge(agent.Probe{Healthy: true, CaughtUp: true}, states)
 				}
@@ -48,7 +50,7 @@ func TestDeadWorkloadFailsARollout(t *testing.T) {
 				return "module add " + f.WriteFile("shop.yaml", strings.ReplaceAll(text, "VERSION", version)) + " --yes" + clitest.Wait
 			}
 			f.Succeed(add("1", "0s"))
-			f.Expect(cmdutil.ExitFailed, "", add("2", "2s"), "has halted: .*"+string(c.dies)+" has exited")
+			f.Expect(cmdutil.ExitFailed, "", add("2", "2s"), "has halted: .*"+c.dies+".* has exited")
 			f.Succeed("module placements", `shop +1 .* healthy`)
 		})
 	}
