@@ -46,6 +46,12 @@ func printEvidence(ctx context.Context, a *cmdutil.App, f api.Fleet, d api.Rollo
 	}
 }
 
+// isAboutToHalt reports whether the planner's next blueprint halts the rollout. Only that blueprint names
+// the failed units, so a wait goes on until it is stored.
+func isAboutToHalt(d api.RolloutDetail) bool {
+	return slices.ContainsFunc(d.Refused, func(l api.PlanLine) bool { return l.Reason == api.PlanRolloutHalted && l.Rollout == d.ID })
+}
+
 // readLastLines returns the last log lines of a unit on a node, or nil if they cannot be read.
 func readLastLines(ctx context.Context, f api.Fleet, nodeID, unit string) (lines []string) {
 	ctx, cancel := context.WithTimeout(ctx, api.LogSilence)

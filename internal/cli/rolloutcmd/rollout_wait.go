@@ -142,6 +142,8 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 	switch {
 	case d.Stopped != "" && (!d.State.Ended() || len(d.Next) > 0): // planning is paused, and steps remain
 		return "", planningStoppedError(d.Stopped)
+	case isAboutToHalt(d):
+		return fmt.Sprintf("the %s to halt", d.Title()), nil
 	case len(d.Refused) > 0:
 		return "", refusalError(d.Refused[0], "muster rollout status "+rolloutRef(d.Rollout))
 	case d.State == api.RolloutPaused:
