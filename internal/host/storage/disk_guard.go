@@ -11,6 +11,9 @@ import (
 	"muster.internal/api/resource"
 )
 
+// guardPrefix, followed by a disk's ID, is where a container mounts that disk's marker.
+const guardPrefix = "/.muster-disk-"
+
 // mountedMark returns the path of a marker directory that exists only while the disk with the given ID
 // is mounted. See GuardContainers.
 func (m *DataDisks) mountedMark(id string) string { return filepath.Join(m.Run, "mounted", id) }
@@ -56,6 +59,10 @@ func (m *DataDisks) GuardContainers(d *resource.Declaration, owned func(resource
 			continue
 		}
 		o, _ := owned(r.Ref())
+		keepsItsOwnMounts := r.Adopt && r.Container.Mounts == nil
+		if keepsItsOwnMounts && !strings.Contains(o.Applied[resource.FieldMounts], guardPrefix) {
+			continue // a guard would take their place
+		}
 		// A new mount recreates the container. One that an earlier version of the agent has created with fewer
 		// guards therefore stays as it is, until it changes anyway or runs without one of its disks.
 		all, kept := slices.Clone(r.Container.Mounts), slices.Clone(r.Container.Mounts)
@@ -64,7 +71,7 @@ func (m *DataDisks) GuardContainers(d *resource.Declaration, owned func(resource
 			if disk == nil {
 				continue // this version cannot decode it
 			}
-			guard := resource.Mount{Source: m.mountedMark(disk.ID), Target: "/.muster-disk-" + disk.ID, ReadOnly: true}
+			guard := resource.Mount{Source: m.mountedMark(disk.ID), Target: guardPrefix + disk.ID, ReadOnly: true}
 			all = append(all, guard)
 			_, notMounted := os.Stat(guard.Source)
 			if notMounted != nil || strings.Contains(o.Applied[resource.FieldMounts], guard.Target) {

@@ -55,3 +55,18 @@ func TestGuardContainers(t *testing.T) {
 		}
 	}
 }
+
+func TestGuardLeavesAnAdoptedContainerItsMounts(t *testing.T) {
+	d, err := resource.Parse("d", []byte(`resources:
+- disk: {id: `+dataID+`a, identity: wwn 1, path: /srv/d, filesystem: xfs}
+- {container: {name: cc, image: i}, adopt: true, after: ["disk:/srv/d"]}
+`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	m := &DataDisks{System: &hardware.System{Run: t.TempDir()}}
+	guarded := m.GuardContainers(&d, func(resource.Ref) (resource.Owned, bool) { return resource.Owned{}, false })
+	if got := guarded.Resources[1].Container.Mounts; got != nil {
+		t.Errorf("the container is to have the mounts %v, want them left undeclared", got)
+	}
+}
