@@ -30,7 +30,8 @@ func (s *Driver) OrderBoot(units map[string]*agent.BootOrder) (failures map[stri
 	for range 2 {
 		o := &orderer{dir: orderDir, load: s.readAfter, units: map[string]*orderedUnit{}}
 		var changed bool
-		if changed, failures = o.write(units); !changed {
+		changed, failures = o.write(units)
+		if !changed {
 			break
 		}
 		s.loaded, s.unitsChanged = false, true
