@@ -21,6 +21,8 @@ const (
 // OverduePausesQuery selects the nodes whose pause should have ended by the time $1.
 var OverduePausesQuery = db.Define("expiry/pauses", `SELECT node_id FROM nodes WHERE paused_until IS NOT NULL AND paused_until <= $1`)
 
+var isPauseOverdueQuery = db.Define("expiry/pause", `SELECT 1 FROM nodes WHERE node_id = $1 AND paused_until <= $2`)
+
 func (op Operations) PauseConfig(ctx context.Context, nodeID string, r api.PauseRequest) (api.Node, error) {
 	if err := r.Validate(); err != nil {
 		return api.Node{}, err
@@ -99,12 +101,17 @@ func endPause(t *store.Tx, nodeID string, p store.Pause, action string) error {
 
 // ExpirePause ends a node's pause if its time is up, and reports whether it was.
 func ExpirePause(t *store.Tx, nodeID string) (bool, error) {
-	p, err := store.FindPause(t, nodeID)
+	// The column decides, because it is corrected after the clock has been ahead.
+	isOverdue, err := t.Get(isPauseOverdueQuery, []any{nodeID, t.Now}, new(int))
 	if err != nil {
 		return false, err
 	}
-	if !p.IsActive() || p.Until.After(t.Now) {
+	if !isOverdue {
 		return false, nil
+	}
+	p, err := store.FindPause(t, nodeID)
+	if err != nil {
+		return false, err
 	}
 	return true, endPause(t, nodeID, p, actionExpirePause)
 }

@@ -102,6 +102,7 @@ UPDATE node_commands SET requested_at = $1 WHERE kind = 'reboot' AND requested_a
 		lifetime("api_keys.rotated_at", "old_until"),
 		deadline("blob_leases.expires_at", store.BlobGrace),
 		deadline("boot_records.rescue_until", api.MaxRescueDuration),
+		deadline("nodes.paused_until", api.MaxPause),
 		deadline("registrations.code_expires", lifecycle.CodeDeadline),
 		deadline("registrations.setup_deadline", api.SetupDeadline),
 		deadline("bmcs.leased_until", time.Minute),

@@ -35,7 +35,7 @@ filter         v1,v1   v1,v1     v1,v1   -,v1     v2,v2    v1,v1   v2,v2   v1,v1
 worker         v1,v1   stop,v1   v1,v1   -,v1     v2,v2    v1,v1   v2,v2   v1,v1    off,v1   v1,v1
 created        v1,-    -,v1      -,v1    -,v1     v2,-     v1,-    v2,-    v1,-     off,v1   stop,-
 adopted        v1,-    -,v1      -,v1    -,v1     v2,-     v1,-    v2,-    v1,-     off,v1   stop,-
-pinned         v1,-    stop,-    v1,-    v1,-     v2,-     v1,-    v2,-    v1,-     off,-    stop,-
+pinned         v1,-    stop,-    v1,-    v1,-     v2,-     v1,-    v2,-    v1,-     off,-    v1,-
 database       v1,-    stop,-    v1,-    v1,-     v2,-     v1,-    v2,-    v1,-     off,new  stop,-
 ssh            v1,-    v1,-      v1,-    -,-      v2,-     v1,-    v2,-    v1,-     off,-    v1,-
 firewall       v1,-    v1,-      v1,-    -,-      v2,-     v1,-    v2,-    v1,-     off,-    v1,-

@@ -232,7 +232,7 @@ func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {
 	w.powerOff()
 	agent, state := p.Control.As(api.Caller{NodeID: w.node}), resource.State{resource.FieldContent: resource.Hash(marker)}
 	p.OK(agent.SetLinkOwned(ctx, []resource.Owned{{Ref: "file:/own/literal", Origin: resource.OriginAdopted, Conflict: true, Applied: state, Found: state,
-		Drift: resource.Hash(marker), RestartDigest: resource.Hash(marker), ReloadDigest: resource.Hash(marker)}}))
+		RestartDigest: resource.Hash(marker), ReloadDigest: resource.Hash(marker)}}))
 	declared, err := p.Admin.Declaration(ctx, w.node)
 	p.OK(err)
 	reason := "still differs after being changed: content is " + resource.Hash("x") + " and should be " + resource.Hash(marker)
