@@ -29,15 +29,15 @@ const PausedLocally = "muster-host pause"
 
 // A PauseRequest pauses a node's configuration from now on.
 type PauseRequest struct {
-	Seconds int64  `json:"seconds"` // at most a week
-	Reason  string `json:"reason"`  // one line
+	Seconds int64  `json:"duration_seconds"` // at most a week
+	Reason  string `json:"reason"`           // one line
 }
 
 // Validate returns a CodeInvalid problem unless r has a reason, and a duration within the bounds.
 func (r PauseRequest) Validate() error {
 	switch {
 	case r.Seconds < int64(MinPause/time.Second) || r.Seconds > int64(MaxPause/time.Second):
-		return Invalid("seconds", "a pause must last from a second to 7 days")
+		return Invalid("duration_seconds", "a pause must last from a second to 7 days")
 	case strings.TrimSpace(r.Reason) == "":
 		return Invalid("reason", "a reason is required; it is recorded and shown later")
 	case len(r.Reason) > MaxReasonBytes || !Printable(r.Reason):

@@ -2,6 +2,7 @@ package host
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -31,8 +32,9 @@ func pauseCommand(_ context.Context, e *env) error {
 	}); err != nil {
 		return err
 	}
-	if err := (api.PauseRequest{Seconds: int64(duration / time.Second), Reason: reason}).Validate(); err != nil {
-		return exitError{exitUsage, fmt.Errorf("cannot pause: %w; use muster-host pause --for 12h --reason TEXT", err)}
+	request := api.PauseRequest{Seconds: int64(duration / time.Second), Reason: reason}
+	if request.Validate() != nil {
+		return exitError{exitUsage, errors.New("cannot pause: --for must give a time of at most 7d, such as 12h, and --reason one line of text")}
 	}
 	if _, err := changePause(dir, duration, reason); err != nil {
 		return fmt.Errorf("cannot pause: %w", err)

@@ -291,6 +291,8 @@ func (w *operationWalk) checkOperation(o *api.Operation, spec *document) {
 			body = dryRunOfDrain("$")
 		} else if o == api.OpAcknowledgeConditions {
 			body = `{"conditions": ["memory/mc0/dimm1/corrected"]}`
+		} else if o == api.OpPauseConfig {
+			body = `{"duration_seconds": 1, "reason": "r"}`
 		} else if fields["node_ids"] != nil {
 			body = `{"node_ids": ["$"]}`
 		}
