@@ -65,6 +65,14 @@ Run muster-host owned to see which resources have an original.
 unchanged until you decide. "take" applies the declaration and keeps the original
 for muster-host restore. "keep" leaves the resource as it is and stops managing it.
 ` + appliedStatuses},
+	"pause": {"pause --for DURATION --reason TEXT", `Pauses this node's configuration for up to a week, so that changes made by hand
+survive. The agent repairs and restarts nothing, and rollouts skip the node.
+Revocations, drains and expunges still take effect. The command needs no control
+plane; the agent reports the pause when it connects. A pause survives a reboot.
+`},
+	"resume": {"resume", `Ends the pause of this node's configuration, whoever began it. The agent then undoes
+the changes made by hand.
+`},
 	"reconcile": {"reconcile", `Applies the last declaration from the control plane now, whether or not the control
 plane is reachable. The service does the same every ten minutes.
 

@@ -26,13 +26,16 @@ type Pause struct {
 	By      string           `json:"by,omitempty"`
 }
 
-// Remaining returns the time until the pause ends. It is not positive if there is no pause. Across boots
-// only the wall clock is available, and a clock that has gone backwards must not make a pause endless.
+// Remaining returns the time until the pause ends. It is not positive if there is no pause.
 func (p Pause) Remaining(now Moment) time.Duration {
 	if p.Since.Boot == now.Boot {
 		return p.For - (now.Up - p.Since.Up)
 	}
-	return p.For - max(now.Up, now.Wall.Sub(p.Since.Wall))
+	// Across boots the wall clock decides, because the uptime in a container is that of its host.
+	if elapsed := now.Wall.Sub(p.Since.Wall); elapsed >= 0 {
+		return p.For - elapsed
+	}
+	return p.For - now.Up // a clock that has gone backwards must not make the pause endless
 }
 
 // ChangedLocally returns the pause after an operator on the machine has set it to last for d from now, or

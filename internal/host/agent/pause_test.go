@@ -30,6 +30,10 @@ func TestRunFollowsPause(t *testing.T) {
 	}{
 		{"without a control plane", pauseHere, failingWith(errUnreachable),
 			"0s keep 1, after boot: false; 5m0s apply 1 pause"},
+		{"after a reboot", func(l *fakeLink) {
+			l.pause = Pause{Version: api.PauseVersion{Local: 1}, Since: Moment{l.now.Wall.Add(-time.Minute), "b0", 0}, For: 6 * time.Minute}
+		}, failingWith(errUnreachable),
+			"0s keep 1, after boot: true; 5m0s apply 1 pause"},
 		{"after a reboot with a clock that is behind", func(l *fakeLink) {
 			l.pause = Pause{Version: api.PauseVersion{Local: 1}, Since: Moment{l.now.Wall.AddDate(1, 0, 0), "b0", 0}, For: 65 * time.Minute}
 		}, failingWith(errUnreachable),
