@@ -126,6 +126,7 @@ type applier struct {
 	machine  Resources
 	ledger   Ledger
 	graph    *resource.Graph
+	declared map[resource.Ref]*resource.Resource
 	report   resource.Report
 	unsynced int // number of ledger entries written since the last sync
 
@@ -163,8 +164,7 @@ type applier struct {
 
 	// The remaining fields serve Jobs.
 	turn             turn
-	lane             *lane // the drivers of the steps that are not jobs; nil without Workers
-	declared         map[resource.Ref]*resource.Resource
+	lane             *lane   // the drivers of the steps that are not jobs; nil without Workers
 	newParts         []*part // the placements that this apply is the first to start
 	finished         map[stepID]resource.Line
 	hasMarkedUpdates bool // markUpdatedPackages has run
@@ -220,9 +220,19 @@ func newApplier(w Work, ledger Ledger) *applier {
 		intended:  map[resource.Ref]bool{},
 		absent:    map[resource.Ref]bool{},
 		stops:     map[resource.Ref]resource.Line{},
+		markNotes: map[resource.Ref]string{},
 	}
 	a.sortDeclaration()
+	a.declared = resourcesByRef(a.Declaration)
 	return a
+}
+
+func resourcesByRef(d *resource.Declaration) map[resource.Ref]*resource.Resource {
+	declared := make(map[resource.Ref]*resource.Resource, len(d.Resources))
+	for i := range d.Resources {
+		declared[d.Resources[i].Ref()] = &d.Resources[i]
+	}
+	return declared
 }
 
 // applyAll runs the stages of an apply and adds one line per resource to the report. It returns

@@ -78,9 +78,6 @@ func (a *applier) markManual(marker PackageMarker, first *resource.Resource) err
 	if err := marker.SetAutomatic(names, false); err != nil {
 		note = "autoremove may remove it, because it could not be marked as manually installed: " + err.Error()
 	}
-	if a.markNotes == nil {
-		a.markNotes = map[resource.Ref]string{}
-	}
 	for _, ref := range refs {
 		a.markNotes[ref] = note
 	}

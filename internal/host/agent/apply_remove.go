@@ -88,13 +88,9 @@ func isRestoredLast(o resource.Owned) bool {
 // locally, without the control plane. If the node is being retired, it notes in the report that those
 // stay on the machine.
 func (a *applier) undeclared(all []resource.Owned) (gone []resource.Owned) {
-	declared := map[resource.Ref]bool{}
-	for i := range a.Declaration.Resources {
-		declared[a.Declaration.Resources[i].Ref()] = true
-	}
 	for _, o := range all {
 		switch {
-		case declared[o.Ref]:
+		case a.declared[o.Ref] != nil:
 		case !o.Local:
 			gone = append(gone, o)
 		case a.Trigger == resource.TriggerRetire:

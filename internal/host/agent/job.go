@@ -100,8 +100,8 @@ func (j *job) withdraw() {
 // A goal holds everything in a declaration that decides what a step does.
 type goal struct {
 	resource *resource.Resource // nil if it is not declared
-	text     string // the hash of a rendered template
-	restart  int64  // see resource.Workload.Restart
+	text     string             // the hash of a rendered template
+	restart  int64              // see resource.Workload.Restart
 	mayStart bool
 	isPaused bool
 }
@@ -212,11 +212,6 @@ func (j *Jobs) begin(a *applier) {
 	}
 	j.unfinished = a
 	a.finished = map[stepID]resource.Line{}
-	a.declared = make(map[resource.Ref]*resource.Resource, len(a.Declaration.Resources))
-	for i := range a.Declaration.Resources {
-		r := &a.Declaration.Resources[i]
-		a.declared[r.Ref()] = r
-	}
 	j.noteParts(a)
 	j.generation = a.Declaration.Generation
 	if j.results == nil {

@@ -153,11 +153,8 @@ func (h PersistedState) departedAfter(d *resource.Declaration) []resource.Ref {
 			departed = append(departed, old.Resources...)
 		}
 	}
-	declared := make(map[resource.Ref]bool, len(d.Resources))
-	for i := range d.Resources {
-		declared[d.Resources[i].Ref()] = true
-	}
-	departed = slices.DeleteFunc(departed, func(ref resource.Ref) bool { return declared[ref] })
+	declared := resourcesByRef(d)
+	departed = slices.DeleteFunc(departed, func(ref resource.Ref) bool { return declared[ref] != nil })
 	slices.Sort(departed)
 	return slices.Compact(departed)
 }
