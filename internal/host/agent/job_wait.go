@@ -34,16 +34,10 @@ type turn struct {
 	// inProgress has the line of each resource with a step that has not finished.
 	inProgress map[resource.Ref]resource.Line
 	// obstacles lists those of them that other steps may have to wait for.
-	obstacles []obstacle
+	obstacles []resource.Ref
 	// heldParts lists each part of the obstacles once.
 	heldParts []heldPart
-	byRef     map[resource.Ref]string // the reasons of the obstacles
-}
-
-// An obstacle is a resource that may not be as declared yet. reason is the text for the steps that it holds.
-type obstacle struct {
-	ref    resource.Ref
-	reason string
+	byRef     map[resource.Ref]string // for each of the obstacles, the text for the steps that it holds
 }
 
 type heldPart struct {
@@ -168,9 +162,9 @@ func (a *applier) findPrerequisite(ref resource.Ref) string {
 
 // findUser returns why ref cannot be stopped or removed yet, or "".
 func (a *applier) findUser(ref resource.Ref) string {
-	for _, o := range a.turn.obstacles {
-		if a.mayUse(o.ref, ref) {
-			return o.reason
+	for _, user := range a.turn.obstacles {
+		if a.mayUse(user, ref) {
+			return a.turn.byRef[user]
 		}
 	}
 	for _, h := range a.turn.heldParts {
@@ -246,7 +240,7 @@ func (a *applier) addObstacle(ref resource.Ref, reason string, parts []*part) {
 	if t.byRef == nil {
 		t.byRef = map[resource.Ref]string{}
 	}
-	t.obstacles, t.byRef[ref] = append(t.obstacles, obstacle{ref, reason}), reason
+	t.obstacles, t.byRef[ref] = append(t.obstacles, ref), reason
 	for _, p := range parts {
 		if !slices.ContainsFunc(t.heldParts, func(h heldPart) bool { return h.id == p.id }) {
 			t.heldParts = append(t.heldParts, heldPart{p, reason})
