@@ -84,13 +84,10 @@ func isResolverFile(ref resource.Ref) bool {
 
 func configuresNetwork(ref resource.Ref) bool {
 	keyHasPrefix := func(prefix string) bool { return strings.HasPrefix(ref.Key(), prefix) }
-	switch kind := ref.Kind(); {
-	case kind.IsPath():
+	if ref.Kind().IsPath() {
 		return slices.ContainsFunc(networkPaths, keyHasPrefix)
-	case kind == resource.KindService:
-		return ref.ConfiguresNetwork()
 	}
-	return ref == resource.NetworkRef
+	return ref == resource.NetworkRef || ref.ConfiguresNetwork()
 }
 
 // finishRetirement releases the deferred resources, deletes the node's identity and returns ErrRetired.

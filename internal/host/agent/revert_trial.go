@@ -84,24 +84,16 @@ func (h PersistedState) revertingDead(deaths map[resource.Ref]Death, now Moment)
 		dead, ids := t.Workloads[i], []string{t.Part}
 		reason := fmt.Sprintf("%s died within %v of applying it: %.900s", dead, t.Within, deaths[dead].Reason)
 		revert := resource.Revert{Part: t.Part, Module: parts[t.Part].Module, Reason: reason}
-		if h.PendingConfirm != nil {
+		if pending := h.PendingConfirm; pending != nil && pending.Before != nil {
 			// A later revert for a lost connection must not bring this change back.
-			h.PendingConfirm = new(*h.PendingConfirm)
-			h.PendingConfirm.Before = h.PendingConfirm.revertingPart(t)
+			h.PendingConfirm = new(*pending)
+			h.PendingConfirm.Before = pending.Before.Reverting(t.Before, ids)
 		}
 		h = h.revertingTo(h.Declaration.Reverting(t.Before, ids), []resource.Revert{revert})
 		h = h.withoutTrials(func(other PartTrial) bool { return other.Part == t.Part })
 		all = append(all, revert)
 	}
 	return h.withoutTrials(func(t PartTrial) bool { return now.Up > t.Since.Up+t.Within+trialGrace }), all
-}
-
-// revertingPart returns the declaration from before the unconfirmed one, with the part of the trial t as it was before t.
-func (p *PendingConfirm) revertingPart(t PartTrial) *resource.Declaration {
-	if p.Before == nil {
-		return nil
-	}
-	return p.Before.Reverting(t.Before, []string{t.Part})
 }
 
 // revertDead reverts the parts on trial in which a workload has died. It runs after each apply, which
