@@ -121,20 +121,20 @@ func (c *Client) Health() error {
 		all, complete = c.config.Machine.Health()
 	}
 	if complete {
-		if err := c.sendHealth(c.ctx, all); err != nil {
+		if err := c.sendHealth(all); err != nil {
 			return err
 		}
 	}
 	return c.sendServices()
 }
 
-func (c *Client) sendHealth(ctx context.Context, all []api.PlacementHealth) error {
+func (c *Client) sendHealth(all []api.PlacementHealth) error {
 	c.documents.health = all
 	return c.offer(all, func() error {
 		if c.config.Logs != nil {
 			all = c.config.Logs.AnnotateHealth(all)
 		}
-		return c.certClient.SetLinkHealth(ctx, all)
+		return c.certClient.SetLinkHealth(c.ctx, all)
 	})
 }
 
@@ -178,7 +178,7 @@ func (c *Client) Report(r resource.Report, mustSend bool) (skipped bool, err err
 	// The control plane must have the current health before it learns of the apply.
 	if c.uploads.of(api.HealthDocument).isDoubtful {
 		c.uploads.forget(api.HealthDocument)
-		if err := c.sendHealth(c.ctx, c.documents.health); err != nil && !agent.IsRejection(err) {
+		if err := c.sendHealth(c.documents.health); err != nil && !agent.IsRejection(err) {
 			return false, err
 		}
 	}
