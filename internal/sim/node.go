@@ -37,6 +37,9 @@ type Node struct {
 	Hypervisor Hypervisor
 	// OnTask, if set, is called after each run of a module command.
 	OnTask func(*agent.Task, agent.TaskOutcome)
+	// After calls f after the time d, unless the machine loses power first, and then wakes the agent. Only
+	// ResourceFaults.Stall needs it.
+	After func(d time.Duration, f func())
 
 	evacuations map[string]time.Time // when each placement's evacuation began
 }
@@ -71,7 +74,7 @@ type Session struct {
 
 	declaredUnits map[string]bool // see agent.DeclaredUnits
 	warnings      agent.WarningTracker
-	jobs          agent.Jobs // simulated resources are never slow, but a patch holds them back
+	jobs          agent.Jobs
 	trigger       string
 }
 
@@ -81,7 +84,9 @@ func (n *Node) PowerOn(clock nodeclient.Clock, power Power) *Session {
 	if n.Packages != nil {
 		n.Packages.needsReboot = false
 	}
-	return &Session{node: n, clock: clock, power: power}
+	l := &Session{node: n, clock: clock, power: power}
+	l.jobs.Workers = workers{l}
+	return l
 }
 
 // Config returns the argument with which nodeclient.Run runs the agent in this session. The caller may add

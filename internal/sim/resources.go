@@ -88,6 +88,8 @@ type ResourceFaults struct {
 	// SilentFailures is the number of upcoming resource changes that report success but
 	// do nothing.
 	SilentFailures int
+	// Stall is how long the next creation or update of a container takes in a Session.
+	Stall time.Duration
 }
 
 // PowerCut is the panic value that stops the agent immediately when power is lost. The

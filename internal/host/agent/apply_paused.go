@@ -88,7 +88,8 @@ func (a *applier) wantedState(r *resource.Resource, o resource.Owned, current re
 	if err != nil {
 		return nil, err
 	}
-	_, want = keepUndeclaredPermissions(r, o, current, want)
+	r, want = keepUndeclaredPermissions(r, o, current, want)
+	_, want = keepUndeclaredSettings(r, o, want)
 	return want, nil
 }
 

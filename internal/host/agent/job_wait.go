@@ -204,7 +204,7 @@ func (a *applier) mayRevokeAccess(id stepID) bool {
 	}
 	// A path must not be written beneath a disk that is not mounted yet.
 	isAwaited := func(needed resource.Ref) bool { return a.turn.byRef[needed] != "" }
-	return r.Path() == "" || !slices.ContainsFunc(a.graph.Needs(id.ref), isAwaited)
+	return r.Path() == "" || !slices.ContainsFunc(a.graph.Requires(id.ref), isAwaited)
 }
 
 func waitingFor(j *job) string { return fmt.Sprintf("waiting for %s: %s", j.ref, j.describe()) }

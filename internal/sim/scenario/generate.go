@@ -253,7 +253,7 @@ func (g *generator) removeNode(name, event string) {
 // addFault adds a random fault.
 func (g *generator) addFault() {
 	name := g.pickOne(g.active)
-	switch g.rng.IntN(15) {
+	switch g.rng.IntN(17) {
 	case 0, 1:
 		loss, duplicate := g.rng.IntN(4), g.rng.IntN(4)
 		maxDelay := []int{2, 40}[g.rng.IntN(2)]
@@ -288,5 +288,8 @@ func (g *generator) addFault() {
 		g.addStep("lose_state %s", name)
 	case 14:
 		g.addStep("duplicate_nic %s", name)
+	case 15, 16:
+		g.addStep("stall %s %s", name, g.pickOne([]string{"20s", "1m", "5m", "1h"}))
+		g.addDisruption()
 	}
 }

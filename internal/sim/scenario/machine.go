@@ -155,6 +155,7 @@ func (m *machine) powerOn() {
 	m.w.checkExclusive()
 	m.setOverlayKey()
 	m.node.Probe, m.node.Hypervisor = m.probeHealth, m.hypervisor()
+	m.node.After = m.endStallAfter
 	m.kernel = &kernel{m: m, bootedAt: m.w.now}
 	m.session = m.node.PowerOn(m.kernel, m)
 	m.kernel.start(m.runAgent)
@@ -164,6 +165,7 @@ func (m *machine) powerOn() {
 // runAgent runs the agent until it exits.
 func (m *machine) runAgent() {
 	w := m.w
+	defer m.session.Close()
 	save := func(list []string) { m.addresses = list }
 	addresses, err := client.NewAddresses(m.node.Credentials.Current.Addresses(), m.addresses, save)
 	if err != nil {

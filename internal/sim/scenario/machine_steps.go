@@ -60,6 +60,17 @@ func (m *machine) addLatency(maxDelay, d time.Duration) {
 	})
 }
 
+// endStallAfter implements sim.Node.After.
+func (m *machine) endStallAfter(d time.Duration, end func()) {
+	m.w.logf("a change stalls on %s", m.name)
+	m.kernel.start(func() {
+		m.w.must(m.kernel.Sleep(m.w.ctx, d))
+		m.w.invariants.noteActivity(m.w)
+		end()
+		m.wake()
+	})
+}
+
 // loseAgentState erases the agent's saved state and its record of which resources it manages, then
 // restarts the machine. The resources themselves remain on the machine.
 func (m *machine) loseAgentState() {

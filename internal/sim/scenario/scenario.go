@@ -98,6 +98,7 @@ func (s Scenario) String() string {
 //	lose_credential MACHINE N              lose the Nth reply from now that carries a new key or certificate
 //	off MACHINE|all D                      cut the power
 //	power_cut MACHINE N                    cut the power during the Nth effect from now
+//	stall MACHINE D                        the next creation or update of a container takes D
 //	fail_silently MACHINE N                the next N effects report success but do nothing
 //	shift_clock MACHINE D                  move its clock by D
 //	lose_state MACHINE                     erase the agent's saved state and its list of managed resources
@@ -159,7 +160,7 @@ var stepSyntax = map[string]struct {
 	"disk": {4, ""}, "pull": {3, ""}, "plug": {3, ""}, "blank": {3, ""},
 	// Faults of the network and of machines.
 	"net": {1, ""}, "partition": {3, "time"}, "slow": {4, "time"}, "off": {3, "time"}, "power_cut": {3, "number"},
-	"fail_silently": {3, "number"}, "shift_clock": {3, "time"}, "unhealthy": {4, "time"},
+	"fail_silently": {3, "number"}, "stall": {3, "time"}, "shift_clock": {3, "time"}, "unhealthy": {4, "time"},
 	"lose_state": {2, ""}, "jam": {3, ""}, "lie": {2, ""},
 	"second_address": {1, ""}, "unreachable": {3, "time"},
 	// Credentials.

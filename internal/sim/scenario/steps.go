@@ -181,6 +181,8 @@ func (m *machine) playStep(verb string, args []string) {
 		m.node.Resources.Faults.PowerCutAt = parseInt(args[0])
 	case "fail_silently":
 		m.node.Resources.Faults.SilentFailures = parseInt(args[0])
+	case "stall":
+		m.node.Resources.Faults.Stall = parseDuration(args[0])
 	case "shift_clock":
 		m.skew += parseDuration(args[0])
 		m.expirePoll() // the certificate may now seem due for renewal
