@@ -166,16 +166,16 @@ func takeOverPause(t *store.Tx, stored store.Pause, reported api.LinkPause) (sto
 	}}
 	// The node's word does not count for who paused it.
 	pause := api.ConfigPause{Until: t.Now.Add(reported.Remaining()), Reason: reported.Reason, By: api.PausedLocally, Confirmed: true}
-	subject := store.NodeSubject(t.Caller.NodeID)
+	node := t.Caller.NodeID
 	// A pause that has begun and ended while the node was cut off gets both entries.
 	if reported.Remaining() > 0 || !stored.IsActive() && reported.Reason != "" {
-		if err := t.AuditNotice(actionPauseConfig, subject, db.Detail{"until": pause.Until, "reason": pause.Reason}); err != nil {
+		if err := t.AuditNotice(actionPauseConfig, store.NodeSubject(node), db.Detail{"until": pause.Until, "reason": pause.Reason}); err != nil {
 			return next, err
 		}
 	}
 	if reported.Remaining() > 0 {
 		next.ConfigPause = pause
-	} else if err := t.AuditNotice(actionResumeConfig, subject, db.Detail{}); err != nil {
+	} else if err := t.AuditNotice(actionResumeConfig, store.NodeSubject(node), db.Detail{}); err != nil {
 		return next, err
 	}
 	return next, t.PutPause(t.Caller.NodeID, next)
