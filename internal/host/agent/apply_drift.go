@@ -14,6 +14,16 @@ import (
 // driftMemory is how long after a correction further drift of the same resource counts as recurring.
 const driftMemory = 24 * time.Hour
 
+// mayAwaitStart reports whether a boot explains why r differs, so that nobody need have changed it. Only
+// the agent starts a guest. Other workloads start by themselves, but may do so later than the agent.
+func (a *applier) mayAwaitStart(r *resource.Resource, current, want resource.State) bool {
+	if r.VM != nil {
+		return true
+	}
+	isOnlyStopped := r.KeepsRunning() && current.Satisfies(withoutFields(want, resource.FieldRunning))
+	return isOnlyStopped && a.Trigger == triggerStart
+}
+
 // recordDrift counts a correction of drift in the resource's ledger entry o, and explains it in the report line.
 func (a *applier) recordDrift(o *resource.Owned, line *resource.Line) {
 	line.Drift = true

@@ -38,3 +38,17 @@ func TestDriftIsAlwaysCorrected(t *testing.T) {
 		})
 	}
 }
+
+func TestLateStartAfterABootIsNoDrift(t *testing.T) {
+	for field, wantDrift := range map[string]bool{resource.FieldRunning: false, resource.FieldEnabled: true} {
+		m := newFake()
+		l := newLedger(m.powerSupply)
+		text := `resources: [{service: {name: web}}]`
+		apply(t, m, l, text)
+		m.resources["service:web.service"][field] = "no"
+		line := apply(t, m, l, text, func(w *Work) { w.Trigger = triggerStart }).Lines[0]
+		if line.Outcome != resource.OutcomeChanged || line.Drift != wantDrift {
+			t.Errorf("not %s: got outcome %s and drift %t, want changed and %t", field, line.Outcome, line.Drift, wantDrift)
+		}
+	}
+}

@@ -156,6 +156,22 @@ func TestChangedUnitFile(t *testing.T) {
 	}
 }
 
+func TestNewVersionDecidesWhetherItsUnitFileRestarts(t *testing.T) {
+	const restarts, optsOut = "{service: {name: web}}", "{service: {name: web, restart_on: []}}"
+	version := func(service, content string) string {
+		return "resources: [" + service + ", {file: {path: /etc/systemd/system/web.service, content: " + content + "}}]"
+	}
+	for _, c := range []struct{ before, after, want string }{
+		{restarts, optsOut, "ok service:web.service"},
+		{optsOut, restarts, "changed service:web.service restarted"},
+	} {
+		m := newFake()
+		l := newLedger(m.powerSupply)
+		apply(t, m, l, version(c.before, "v1"))
+		expect(t, apply(t, m, l, version(c.after, "v2")), resource.OutcomeChanged, "changed file:/etc/systemd/system/web.service updated", c.want)
+	}
+}
+
 func TestFailedOwnerDoesNotBlockItsFiles(t *testing.T) {
 	m := newFake()
 	m.broken["user:ops"] = "usermod failed"

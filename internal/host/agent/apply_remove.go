@@ -265,7 +265,7 @@ func tryRemoval(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	case isForeign(o, current):
 		return forgottenLine(o.Ref, resource.OutcomeKept, reasonNotAsRecorded)
 	case whyKept != "":
-		return forgottenLine(o.Ref, resource.OutcomeKept, whyKept)
+		return forgottenLine(o.Ref, resource.OutcomeOK, whyKept)
 	case how == resource.RemovalRestore && current == nil && lacksBackup(o):
 		return forgottenLine(o.Ref, resource.OutcomeOK, "already removed")
 	case how == resource.RemovalUnmount && mountedID != o.Applied[resource.FieldID] && mountedID != resource.Gone:

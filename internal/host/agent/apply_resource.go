@@ -286,15 +286,13 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 		return unknownLine("not started: %s failed", trigger), nil
 	}
 
-	// A difference that the agent did not cause is a crash or drift. A virtual machine never counts
-	// as drifted: it stops whenever its host does, and only the agent starts it again, so finding it
-	// stopped does not mean that someone has changed it.
+	// A difference that the agent did not cause is a crash or drift.
 	isNewRoot := a.moveToRoot(&o)
 	if !isNewRoot && !a.expectsDifference(r, o, want) {
 		if hasCrashed(current, want) {
 			markCrashed(&line, current[resource.FieldFailure]+"; the agent starts it again")
 			line.Action = resource.LineStarted
-		} else if r.VM == nil {
+		} else if !a.mayAwaitStart(r, current, want) {
 			a.recordDrift(&o, &line)
 		}
 	}

@@ -89,8 +89,8 @@ type dependent struct {
 }
 
 // indexDependents fills a.dependents, which maps each trigger to the workloads that react to it. It
-// includes the triggers recorded in the ledger, because a workload must also react when it and its
-// trigger stop being declared.
+// includes the triggers recorded in the ledger, because a workload must also react when it or its
+// trigger stops being declared.
 func (a *applier) indexDependents() {
 	a.dependents = map[resource.Ref][]dependent{}
 	add := func(workload resource.Ref, how reaction, triggers []resource.Ref) {
@@ -105,8 +105,9 @@ func (a *applier) indexDependents() {
 		}
 	}
 	for _, o := range a.ledger.All() {
-		add(o.Ref, restart, o.RestartOn)
-		add(o.Ref, reload, o.ReloadOn)
+		isDecidedByDeclaration := func(trigger resource.Ref) bool { return a.declared[o.Ref] != nil && a.declared[trigger] != nil }
+		add(o.Ref, restart, slices.DeleteFunc(slices.Clone(o.RestartOn), isDecidedByDeclaration))
+		add(o.Ref, reload, slices.DeleteFunc(slices.Clone(o.ReloadOn), isDecidedByDeclaration))
 	}
 }
 

@@ -40,7 +40,7 @@ func TestFileWithoutContents(t *testing.T) {
 			{"", onlyMode, changed, "a 640 0:0 "},
 			{"data", onlyMode, ok, "a 640 0:0 data"},
 			{"", onlyOwner, changed, "a 640 9:0 data"},
-			{"", "", kept, "a 640 9:0 data"},
+			{"", "", ok, "a 640 9:0 data"},
 		}},
 		"created and emptied on request": {false, []step{
 			{"", onlyMode, changed, "a 640 0:0 "},
