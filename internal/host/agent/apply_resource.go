@@ -465,6 +465,9 @@ func (a *applier) change(r *resource.Resource, current resource.State) error {
 	if r.Absent {
 		return a.machine.Remove(r.Ref())
 	}
+	if err := a.repeatOutdatedStart(r, current); err != nil {
+		return err
+	}
 	text := ""
 	if r.File != nil {
 		var err error

@@ -51,6 +51,9 @@ type Jobs struct {
 	// parts has the parts that each resource belongs to, or belonged to when it was last declared.
 	parts   map[resource.Ref][]*part
 	results map[resource.Ref]result
+	// marks has the trigger that last asked for each reaction, since the agent last began to start,
+	// restart or reload the workload.
+	marks map[dependent]resource.Ref
 }
 
 // A stage says what a step does to its resource. An apply runs the stages in this order.
@@ -220,8 +223,9 @@ func (j *Jobs) begin(a *applier) {
 	j.noteParts(a)
 	j.generation = a.Declaration.Generation
 	if j.results == nil {
-		j.results = map[resource.Ref]result{}
+		j.results, j.marks = map[resource.Ref]result{}, map[dependent]resource.Ref{}
 	}
+	maps.DeleteFunc(j.marks, func(d dependent, _ resource.Ref) bool { return j.parts[d.workload] == nil })
 	maps.DeleteFunc(j.results, func(ref resource.Ref, _ result) bool { return j.parts[ref] == nil })
 	for ref, job := range j.running {
 		if a.Trigger == TriggerCutOff || !reflect.DeepEqual(job.goal, a.goalOf(ref)) {
@@ -230,18 +234,31 @@ func (j *Jobs) begin(a *applier) {
 	}
 }
 
-// restartStep makes the current apply begin its work on a resource anew, because something that the work
-// has already read is about to change.
-func (j *Jobs) restartStep(ref resource.Ref) {
-	if j == nil {
-		return
+// noteMark notes that a trigger of a workload is about to change. The current apply begins its work on the
+// workload anew, because that work may have read the trigger already.
+func (j *Jobs) noteMark(d dependent, trigger resource.Ref) {
+	if j == nil || j.marks == nil {
+		return // no apply has begun
 	}
+	j.marks[d] = trigger
+	ref := d.workload
 	if job := j.running[ref]; job != nil && !job.stage.takesDown() {
 		job.withdraw()
 	}
 	if j.unfinished != nil {
 		delete(j.unfinished.finished, stepID{stageApply, ref})
 	}
+}
+
+// takeMarks forgets the marks of a workload that is about to load its triggers, and reports whether it had any.
+func (j *Jobs) takeMarks(workload resource.Ref) (hadAny bool) {
+	if j == nil {
+		return false
+	}
+	count := len(j.marks)
+	delete(j.marks, dependent{workload, restart})
+	delete(j.marks, dependent{workload, reload})
+	return len(j.marks) < count
 }
 
 // step calls do, which is the work of one stage on one resource, unless an earlier turn has done so. If

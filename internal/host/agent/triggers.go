@@ -41,7 +41,7 @@ func (a *applier) markDependents(ref resource.Ref) (undo func() error, err error
 		if a.DryRun || !known {
 			continue
 		}
-		a.Jobs.restartStep(d.workload)
+		a.Jobs.noteMark(d, ref)
 		marked := o
 		digest := &marked.RestartDigest
 		if d.reaction == reload {
@@ -241,6 +241,22 @@ func (a *applier) loadTriggers(r *resource.Resource, o *resource.Owned, current 
 	return line, err
 }
 
+// repeatOutdatedStart restarts a service whose start began before one of its triggers changed, and has not
+// ended. systemd would merge a further start with that one, which may hang or has loaded the old state.
+// The ledger alone cannot decide this, because it keeps a restart due until the new start has succeeded.
+func (a *applier) repeatOutdatedStart(r *resource.Resource, current resource.State) error {
+	if r.Service == nil || !r.KeepsRunning() || isRunning(current) {
+		return nil
+	}
+	o, _ := a.ledger.Get(r.Ref())
+	isOutdated := a.Jobs.takeMarks(o.Ref) && a.dueReaction(r, o) != noReaction
+	isStarting := current[resource.FieldInstance] != ""
+	if !isOutdated || !isStarting {
+		return nil
+	}
+	return a.machine.Restart(o.Ref)
+}
+
 // react restarts or reloads a workload. It first marks the workloads that name this one in restart_on or
 // reload_on, so that they restart or reload after it.
 func (a *applier) react(ref resource.Ref, how reaction) (resource.Line, error) {
@@ -252,6 +268,7 @@ func (a *applier) react(ref resource.Ref, how reaction) (resource.Line, error) {
 		do, did = a.machine.Reload, resource.LineReloaded
 	}
 	if !a.DryRun {
+		a.Jobs.takeMarks(ref)
 		if err := do(ref); err != nil {
 			return failedLine("cannot %s it: %v", how, err), nil
 		}

@@ -317,8 +317,10 @@ func (s *Driver) Read(name string) (resource.State, error) {
 	}
 	state[resource.FieldEnabled] = resource.YesNo(u.isEnabled())
 	state[resource.FieldRunning] = resource.YesNo(s.countsAsRunning(u))
-	if u.isRunning() {
+	if u.isRunning() || u.isStarting() {
 		state[resource.FieldInstance] = hex.EncodeToString(u.invocation)
+	}
+	if u.isRunning() {
 		if u.restarts >= agent.CrashLoopRestarts && u.uptime < agent.CrashLoopUptime {
 			state[resource.FieldFailure] = fmt.Sprintf("its program keeps exiting, and systemd has restarted it %d times; "+
 				"see journalctl -u %s", u.restarts, name)
