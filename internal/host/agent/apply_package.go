@@ -198,7 +198,9 @@ func (a *applier) finishPackage(c packageChange, batchErr error) error {
 // here, because a workload may depend on a package that has failed and on another that has changed.
 func (a *applier) dropNeedlessMarks(before []resource.Owned, changes []packageChange) error {
 	isNeeded := map[dependent]bool{}
+	var packages []resource.Ref
 	for _, c := range changes {
+		packages = append(packages, c.entry.Ref)
 		for _, d := range a.dependents[c.entry.Ref] {
 			isNeeded[d] = isNeeded[d] || a.hasChanged(c.entry.Ref)
 		}
@@ -215,7 +217,7 @@ func (a *applier) dropNeedlessMarks(before []resource.Owned, changes []packageCh
 		if isNeeded[dependent{o.Ref, reload}] {
 			o.ReloadDigest, o.OutdatedInstance = outdated, ""
 		}
-		if err := a.resetMarks(o); err != nil {
+		if err := a.resetMarks(o, packages...); err != nil {
 			return err
 		}
 	}

@@ -261,6 +261,11 @@ func (j *Jobs) takeMarks(workload resource.Ref) (hadAny bool) {
 	return len(j.marks) < count
 }
 
+// isMarkedByOther reports whether the last trigger to ask for a reaction is none of the given ones.
+func (j *Jobs) isMarkedByOther(d dependent, triggers []resource.Ref) bool {
+	return j != nil && j.marks[d] != "" && !slices.Contains(triggers, j.marks[d])
+}
+
 // step calls do, which is the work of one stage on one resource, unless an earlier turn has done so. If
 // the work has not finished or must wait, the returned line has InProgress set. step returns the errors
 // of do, which are errors of the ledger.

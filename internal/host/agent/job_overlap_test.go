@@ -31,3 +31,29 @@ func TestOnlyAChangedTriggerRepeatsAStartThatIsUnderWay(t *testing.T) {
 		}
 	}
 }
+
+func TestFailedJobKeepsTheRestartOfAnotherTrigger(t *testing.T) {
+	triggers := map[string]func(version string) resource.Resource{
+		"package": func(v string) resource.Resource { return packageAt("app", v) },
+		"file":    func(v string) resource.Resource { return fileWith("/srv/app", v) },
+	}
+	for name, triggerAt := range triggers {
+		t.Run(name, func(t *testing.T) {
+			slow := new(triggerAt("1")).Ref()
+			declare := func(unit, version string) resource.Declaration {
+				return declarationOf(moduleOf("app", fileWith("/etc/systemd/system/app.service", unit), triggerAt(version), serviceNamed("app", slow)))
+			}
+			m := newSlowMachine(t)
+			m.apply(declare("1", "1"))
+			m.slow["change "+string(slow)] = true
+			m.apply(declare("1", "2"))
+			m.apply(declare("2", "2"))
+			m.unblock(errors.New("the download failed"))
+			m.again(triggerTimer)
+
+			if got := lineOf(m.apply(declare("2", "1")), "service:app.service"); got.Action != resource.LineRestarted {
+				t.Errorf("the service has the line %+v, want a restart for its unit file", got)
+			}
+		})
+	}
+}

@@ -60,7 +60,7 @@ func (a *applier) markDependents(ref resource.Ref) (undo func() error, err error
 	undo = func() (err error) {
 		delete(a.changed, ref)
 		for _, o := range slices.Backward(unmarked) {
-			err = errors.Join(err, a.resetMarks(o))
+			err = errors.Join(err, a.resetMarks(o, ref))
 		}
 		return err
 	}
@@ -71,11 +71,18 @@ func (a *applier) markDependents(ref resource.Ref) (undo func() error, err error
 }
 
 // resetMarks gives a workload's ledger entry the restarts and reloads that are due in the entry o. It keeps
-// the rest of the entry, which other steps may have changed since o was read.
-func (a *applier) resetMarks(o resource.Owned) error {
+// the rest of the entry, which other steps may have changed since o was read. That includes a restart or
+// reload that another trigger has asked for, while a job was changing the given ones.
+func (a *applier) resetMarks(o resource.Owned, triggers ...resource.Ref) error {
 	current, known := a.ledger.Get(o.Ref)
 	next := current
-	next.RestartDigest, next.ReloadDigest, next.OutdatedInstance = o.RestartDigest, o.ReloadDigest, o.OutdatedInstance
+	next.OutdatedInstance = o.OutdatedInstance
+	if !a.Jobs.isMarkedByOther(dependent{o.Ref, restart}, triggers) {
+		next.RestartDigest = o.RestartDigest
+	}
+	if !a.Jobs.isMarkedByOther(dependent{o.Ref, reload}, triggers) {
+		next.ReloadDigest = o.ReloadDigest
+	}
 	if !known || sameEntry(next, current) {
 		return nil
 	}
