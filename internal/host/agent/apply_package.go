@@ -111,6 +111,9 @@ func (a *applier) beginBatch(first packageChange) ([]packageChange, error) {
 			continue
 		}
 		differing = append(differing, r.Ref())
+		if a.Jobs != nil && a.findPrerequisite(r.Ref()) != "" {
+			hasEnded = true // a job holds this package, and so perhaps those after it
+		}
 		before, _ := a.ledger.Get(r.Ref())
 		waitsForPause := a.isPaused() && !a.ignoresPause(r, before)
 		if r.Ref() == resource.AgentPackage || waitsForPause {

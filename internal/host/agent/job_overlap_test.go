@@ -57,3 +57,16 @@ func TestFailedJobKeepsTheRestartOfAnotherTrigger(t *testing.T) {
 		})
 	}
 }
+
+func TestBatchLeavesOutAHeldPackage(t *testing.T) {
+	needy := moduleOf("needy", packageAt("needy", "1"))
+	needy.after = []string{"source"}
+	m := newSlowMachine(t)
+	m.slow["change file:/source"] = true
+	m.apply(declarationOf(moduleOf("source", fileWith("/source", "1")), moduleOf("free", packageAt("free", "1")), needy))
+	if m.resources["package:free"] == nil || m.resources["package:needy"] != nil {
+		t.Errorf("the machine has %v, want only the package that no job holds", m.resources)
+	}
+	expect(t, m.finish(), resource.OutcomeChanged,
+		"changed file:/source created", "changed package:free created", "changed package:needy created")
+}
