@@ -100,6 +100,17 @@ func (j *job) withdraw() {
 	j.lane.worker.Cancel()
 }
 
+// hasOutdatedBatch reports whether the job may also change a later package that the apply a no longer
+// declares in the same way.
+func (j *job) hasOutdatedBatch(a *applier) bool {
+	if j.stage != stageApply || j.ref.Kind() != resource.KindPackage {
+		return false
+	}
+	return slices.ContainsFunc(j.owner.declaredAfter(j.ref), func(r resource.Resource) bool {
+		return r.Package != nil && !reflect.DeepEqual(&r, a.declared[r.Ref()])
+	})
+}
+
 // A goal holds everything in a declaration that decides what a step does.
 type goal struct {
 	resource *resource.Resource // nil if it is not declared
@@ -228,7 +239,7 @@ func (j *Jobs) begin(a *applier) {
 	maps.DeleteFunc(j.marks, func(d dependent, _ resource.Ref) bool { return j.parts[d.workload] == nil })
 	maps.DeleteFunc(j.results, func(ref resource.Ref, _ result) bool { return j.parts[ref] == nil })
 	for ref, job := range j.running {
-		if a.Trigger == TriggerCutOff || !reflect.DeepEqual(job.goal, a.goalOf(ref)) {
+		if a.Trigger == TriggerCutOff || !reflect.DeepEqual(job.goal, a.goalOf(ref)) || job.hasOutdatedBatch(a) {
 			job.withdraw()
 		}
 	}

@@ -70,3 +70,15 @@ func TestBatchLeavesOutAHeldPackage(t *testing.T) {
 	expect(t, m.finish(), resource.OutcomeChanged,
 		"changed file:/source created", "changed package:free created", "changed package:needy created")
 }
+
+func TestBatchIsCanceledWhenALaterPackageIsUndeclared(t *testing.T) {
+	m := newSlowMachine(t)
+	m.slow["change package:first"] = true
+	m.apply(declarationOf(moduleOf("tools", packageAt("first", "1"), packageAt("huge", "1"))))
+	clear(m.slow)
+	report := m.apply(declarationOf(moduleOf("tools", packageAt("first", "1"))))
+	expect(t, report, resource.OutcomeChanged, "ok package:huge forgotten", "changed package:first created")
+	if got := m.resources["package:huge"]; got != nil {
+		t.Errorf("the undeclared package is %v, want it not to be installed", got)
+	}
+}
