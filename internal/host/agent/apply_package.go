@@ -107,7 +107,11 @@ func (a *applier) beginBatch(first packageChange) ([]packageChange, error) {
 		if r.Package == nil || slices.ContainsFunc(r.After, differs) {
 			hasEnded = true
 		}
-		if r.Package == nil || !a.packageDiffers(r) {
+		if r.Package == nil {
+			continue
+		}
+		if !a.packageDiffers(r) {
+			a.noteAsDeclared(r.Ref())
 			continue
 		}
 		differing = append(differing, r.Ref())

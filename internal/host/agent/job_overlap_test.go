@@ -82,3 +82,14 @@ func TestBatchIsCanceledWhenALaterPackageIsUndeclared(t *testing.T) {
 		t.Errorf("the undeclared package is %v, want it not to be installed", got)
 	}
 }
+
+func TestPackageJobAfterABootHoldsNoInstalledPackage(t *testing.T) {
+	db := func(content string) module { return moduleOf("db", packageAt("db", "1"), fileWith("/db", content)) }
+	m := newSlowMachine(t)
+	m.apply(declarationOf(db("1")))
+
+	m.jobs = &Jobs{Workers: m}
+	m.slow["change package:huge"] = true
+	report := m.apply(declarationOf(moduleOf("tools", packageAt("huge", "1")), db("2")))
+	expect(t, report, resource.OutcomeUnknown, "unknown package:huge", "ok package:db", "changed file:/db updated")
+}

@@ -279,6 +279,18 @@ func (a *applier) noteInProgress(ref resource.Ref, reason string, jobSince *time
 	return line
 }
 
+// noteAsDeclared notes that a package was read as declared ahead of its step. That step cannot run during
+// a package job, and without a result, as after a boot, it would hold its part until the job ends.
+func (a *applier) noteAsDeclared(ref resource.Ref) {
+	if a.Jobs == nil {
+		return
+	}
+	o, known := a.ledger.Get(ref)
+	if known && !o.Pending && !o.Conflict {
+		a.Jobs.results[ref] = result{a.goalOf(ref), a.Declaration.Generation, resource.Line{Ref: ref, Outcome: resource.OutcomeOK}}
+	}
+}
+
 // mayNeedReaction reports whether ref is a workload that this apply may still have to restart or reload.
 func (a *applier) mayNeedReaction(ref resource.Ref) bool {
 	r := a.declared[ref]
