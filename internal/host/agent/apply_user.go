@@ -213,7 +213,9 @@ func (a *applier) revokeGroupsAnyway(r *resource.Resource, line *resource.Line) 
 		allowed = splitGroups(o.Found)
 	}
 	current, _ := a.machine.Read(o.Ref) // the line already says if that fails
-	isRevoked := func(group string) bool { return slices.Contains(splitGroups(o.Applied), group) && !slices.Contains(allowed, group) }
+	isRevoked := func(group string) bool {
+		return slices.Contains(splitGroups(o.Applied), group) && !slices.Contains(allowed, group)
+	}
 	groups := splitGroups(current)
 	if !slices.ContainsFunc(groups, isRevoked) {
 		return

@@ -114,8 +114,8 @@ func (j *job) hasOutdatedBatch(a *applier) bool {
 // A goal holds everything in a declaration that decides what a step does.
 type goal struct {
 	resource *resource.Resource // nil if it is not declared
-	text     string // the hash of a rendered template
-	restart  int64  // see resource.Workload.Restart
+	text     string             // the hash of a rendered template
+	restart  int64              // see resource.Workload.Restart
 	mayStart bool
 	isPaused bool
 }
