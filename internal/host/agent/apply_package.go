@@ -107,10 +107,17 @@ func (a *applier) beginBatch(first packageChange) ([]packageChange, error) {
 		if r.Package == nil || slices.ContainsFunc(r.After, differs) {
 			hasEnded = true
 		}
-		if r.Package == nil || !a.packageDiffers(r) {
+		if r.Package == nil {
+			continue
+		}
+		if !a.packageDiffers(r) {
+			a.noteAsDeclared(r.Ref())
 			continue
 		}
 		differing = append(differing, r.Ref())
+		if a.Jobs != nil && a.findPrerequisite(r.Ref()) != "" {
+			hasEnded = true // a job holds this package, and so perhaps those after it
+		}
 		before, _ := a.ledger.Get(r.Ref())
 		waitsForPause := a.isPaused() && !a.ignoresPause(r, before)
 		if r.Ref() == resource.AgentPackage || waitsForPause {
@@ -198,7 +205,9 @@ func (a *applier) finishPackage(c packageChange, batchErr error) error {
 // here, because a workload may depend on a package that has failed and on another that has changed.
 func (a *applier) dropNeedlessMarks(before []resource.Owned, changes []packageChange) error {
 	isNeeded := map[dependent]bool{}
+	var packages []resource.Ref
 	for _, c := range changes {
+		packages = append(packages, c.entry.Ref)
 		for _, d := range a.dependents[c.entry.Ref] {
 			isNeeded[d] = isNeeded[d] || a.hasChanged(c.entry.Ref)
 		}
@@ -215,7 +224,7 @@ func (a *applier) dropNeedlessMarks(before []resource.Owned, changes []packageCh
 		if isNeeded[dependent{o.Ref, reload}] {
 			o.ReloadDigest, o.OutdatedInstance = outdated, ""
 		}
-		if err := a.resetMarks(o); err != nil {
+		if err := a.resetMarks(o, packages...); err != nil {
 			return err
 		}
 	}

@@ -41,7 +41,7 @@ func (a *applier) markDependents(ref resource.Ref) (undo func() error, err error
 		if a.DryRun || !known {
 			continue
 		}
-		a.Jobs.restartStep(d.workload)
+		a.Jobs.noteMark(d, ref)
 		marked := o
 		digest := &marked.RestartDigest
 		if d.reaction == reload {
@@ -60,7 +60,7 @@ func (a *applier) markDependents(ref resource.Ref) (undo func() error, err error
 	undo = func() (err error) {
 		delete(a.changed, ref)
 		for _, o := range slices.Backward(unmarked) {
-			err = errors.Join(err, a.resetMarks(o))
+			err = errors.Join(err, a.resetMarks(o, ref))
 		}
 		return err
 	}
@@ -71,11 +71,18 @@ func (a *applier) markDependents(ref resource.Ref) (undo func() error, err error
 }
 
 // resetMarks gives a workload's ledger entry the restarts and reloads that are due in the entry o. It keeps
-// the rest of the entry, which other steps may have changed since o was read.
-func (a *applier) resetMarks(o resource.Owned) error {
+// the rest of the entry, which other steps may have changed since o was read. That includes a restart or
+// reload that another trigger has asked for, while a job was changing the given ones.
+func (a *applier) resetMarks(o resource.Owned, triggers ...resource.Ref) error {
 	current, known := a.ledger.Get(o.Ref)
 	next := current
-	next.RestartDigest, next.ReloadDigest, next.OutdatedInstance = o.RestartDigest, o.ReloadDigest, o.OutdatedInstance
+	next.OutdatedInstance = o.OutdatedInstance
+	if !a.Jobs.isMarkedByOther(dependent{o.Ref, restart}, triggers) {
+		next.RestartDigest = o.RestartDigest
+	}
+	if !a.Jobs.isMarkedByOther(dependent{o.Ref, reload}, triggers) {
+		next.ReloadDigest = o.ReloadDigest
+	}
 	if !known || sameEntry(next, current) {
 		return nil
 	}
@@ -242,6 +249,22 @@ func (a *applier) loadTriggers(r *resource.Resource, o *resource.Owned, current 
 	return line, err
 }
 
+// repeatOutdatedStart restarts a service whose start began before one of its triggers changed, and has not
+// ended. systemd would merge a further start with that one, which may hang or has loaded the old state.
+// The ledger alone cannot decide this, because it keeps a restart due until the new start has succeeded.
+func (a *applier) repeatOutdatedStart(r *resource.Resource, current resource.State) error {
+	if r.Service == nil || !r.KeepsRunning() || isRunning(current) {
+		return nil
+	}
+	o, _ := a.ledger.Get(r.Ref())
+	isOutdated := a.Jobs.takeMarks(o.Ref) && a.dueReaction(r, o) != noReaction
+	isStarting := current[resource.FieldInstance] != ""
+	if !isOutdated || !isStarting {
+		return nil
+	}
+	return a.machine.Restart(o.Ref)
+}
+
 // react restarts or reloads a workload. It first marks the workloads that name this one in restart_on or
 // reload_on, so that they restart or reload after it.
 func (a *applier) react(ref resource.Ref, how reaction) (resource.Line, error) {
@@ -253,6 +276,7 @@ func (a *applier) react(ref resource.Ref, how reaction) (resource.Line, error) {
 		do, did = a.machine.Reload, resource.LineReloaded
 	}
 	if !a.DryRun {
+		a.Jobs.takeMarks(ref)
 		if err := do(ref); err != nil {
 			return failedLine("cannot %s it: %v", how, err), nil
 		}
