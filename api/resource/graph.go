@@ -17,6 +17,8 @@ type Graph struct {
 	index  map[Ref]int
 	byPath map[string]int
 	edges  [][]edge // for each of all, what it depends on
+	// partOf has the ID of the first part that lists each resource.
+	partOf map[Ref]string
 	// unitSources holds the files and links that may be unit files or drop-ins.
 	unitSources []int
 	// impliedTriggers holds the resources that restart a workload although its restart_on omits them.
@@ -52,6 +54,12 @@ type cycle struct {
 // NewGraph derives the graph of d. It keeps d.Resources, which must not change while the graph is in use.
 func NewGraph(d *Declaration) *Graph {
 	g := newWrittenGraph(d.Resources)
+	g.partOf = map[Ref]string{}
+	for _, p := range slices.Backward(d.Parts) {
+		for _, ref := range p.Resources {
+			g.partOf[ref] = p.ID
+		}
+	}
 	for i, ref := range g.refs {
 		if strings.Contains(ref.Key(), "/systemd/system/") && ref.Kind().IsLeaf() {
 			g.unitSources = append(g.unitSources, i)
@@ -205,11 +213,16 @@ func (s *sorter) place(i int) {
 
 // placePreparations places the resources that are declared between a workload and the last of its
 // dependencies, except for other workloads and their dependents. A file or disk would otherwise overtake
-// a package that it needs without saying so.
+// a package that it needs without saying so. The parts that have none of the dependencies keep their order.
 func (s *sorter) placePreparations(workload int) {
-	last := slices.Max(append(s.reach(workload, edgeOrders), workload))
+	involved := append(s.reach(workload, edgeOrders), workload)
+	last := slices.Max(involved)
 	isWaiting := func(k int) bool { return s.all[k].IsWorkload() && !s.placed[k] }
 	for i := workload + 1; i <= last; i++ {
+		inSamePart := func(k int) bool { return s.partOf[s.refs[k]] == s.partOf[s.refs[i]] }
+		if !slices.ContainsFunc(involved, inSamePart) {
+			continue
+		}
 		if !isWaiting(i) && !slices.ContainsFunc(s.reach(i, edgeOrders), isWaiting) {
 			s.place(i)
 		}

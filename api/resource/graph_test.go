@@ -39,6 +39,18 @@ func orderOf(all []Resource) string {
 	return joinKeys(refs)
 }
 
+func TestEdgeBetweenTwoPartsKeepsTheOrderOfAThird(t *testing.T) {
+	d := parseList(t, "{service: {name: a}}, {service: {name: db}}, {package: {name: ext}}, {file: {path: "+unitA+".d/x.conf}}")
+	d.Parts = []Part{
+		{ID: "a", Resources: []Ref{"service:a.service"}},
+		{ID: "db", Resources: []Ref{"service:db.service", "package:ext"}},
+		{ID: "tune", Resources: []Ref{"file:" + unitA + ".d/x.conf"}},
+	}
+	if got, want := orderOf(NewGraph(d).Sorted()), "a.service.d/x.conf a.service db.service ext"; got != want {
+		t.Errorf("the order is %q, want %q", got, want)
+	}
+}
+
 func TestGraphOrder(t *testing.T) {
 	mounting := func(source string) string {
 		return "{container: {name: cc, image: i, mounts: [{source: " + source + ", target: /t}]}}"

@@ -93,3 +93,19 @@ func TestPackageJobAfterABootHoldsNoInstalledPackage(t *testing.T) {
 	report := m.apply(declarationOf(moduleOf("tools", packageAt("huge", "1")), db("2")))
 	expect(t, report, resource.OutcomeUnknown, "unknown package:huge", "ok package:db", "changed file:/db updated")
 }
+
+func TestSlowStopHoldsNoOlderPartAfterTheAgentHasRestarted(t *testing.T) {
+	m := newSlowMachine(t)
+	db := moduleOf("db", serviceNamed("db"))
+	db.since = 1
+	m.apply(declarationOf(moduleOf("old", serviceNamed("old")), db))
+	m.resources["service:db.service"][resource.FieldRunning] = "no"
+
+	m.jobs = &Jobs{Workers: m}
+	m.slow["change service:old.service"] = true
+	m.apply(declarationOf(db))
+	if !isRunning(m.resources["service:db.service"]) {
+		t.Error("db waits for the stop of another module, want it started")
+	}
+	m.finish()
+}

@@ -49,12 +49,16 @@ type heldPart struct {
 func (j *Jobs) noteParts(a *applier) {
 	d, former := a.Declaration, j.parts
 	j.parts = make(map[resource.Ref][]*part, len(d.Resources))
+	isNewWorkload := func(ref resource.Ref) bool {
+		o, known := a.ledger.Get(ref)
+		return ref.Kind().IsWorkload() && (!known || o.Pending)
+	}
 	for _, p := range d.Parts {
 		listed := &part{id: p.ID, module: p.Module, dependsOn: d.DependsOn[p.Module]}
 		for _, ref := range p.Resources {
 			j.parts[ref] = append(j.parts[ref], listed)
 		}
-		if p.Since > j.generation {
+		if p.Since > j.generation && slices.ContainsFunc(p.Resources, isNewWorkload) {
 			a.newParts = append(a.newParts, listed)
 		}
 	}
