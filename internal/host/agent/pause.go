@@ -94,6 +94,7 @@ func (n *node) followPause() {
 }
 
 // pausing returns h as it is during a pause that began in the given boot, with any confirmation set aside.
+// It ends the trials, because a workload that an operator stops or breaks says nothing about the change.
 func (h PersistedState) pausing(boot string) PersistedState {
 	paused := *cmp.Or(h.Paused, &PausedState{Boot: boot})
 	if pending := h.PendingConfirm; pending != nil {
@@ -102,6 +103,7 @@ func (h PersistedState) pausing(boot string) PersistedState {
 		paused.Confirm.Within = max(paused.Confirm.Within, pending.Within)
 	}
 	h.Paused, h.PendingConfirm = &paused, nil
+	h.Trials = nil
 	return h
 }
 

@@ -86,3 +86,24 @@ func TestDeathInConfirmPeriodRevertsItsPart(t *testing.T) {
 		}
 	}
 }
+
+func TestDeathInPauseRevertsNothing(t *testing.T) {
+	l := &dyingLink{dead: "service:web.service", diesAt: 2 * time.Minute}
+	l.fakeLink = newFakeLink(func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
+		if len(l.saved.Trials) > 0 && l.pause.For == 0 {
+			l.pause = l.pause.ChangedLocally(l.now, 10*time.Minute, "by hand")
+		}
+		response, err := serving(twoParts(t, 2, 2, 2))(l, call, generation)
+		response.NextSeconds = 10
+		return response, err
+	})
+	l.saved = stateWith(twoParts(t, 1, 1, 1))
+	l.saved.PendingConfirm = nil
+	runAgent(l)
+	if l.pause.For == 0 {
+		t.Fatal("the change was never on trial")
+	}
+	if got := l.saved.Declaration.Find("file:/web").File.Content; got != "2" {
+		t.Errorf("got version %s, want 2", got)
+	}
+}
