@@ -108,3 +108,17 @@ func TestPauseLetsDrainsAndBootsThrough(t *testing.T) {
 	departed := pausedWith(resource.Pause{Departed: []resource.Ref{file, service}})
 	expect(t, apply(t, m, l, "resources: []", departed), "changed", "ok service:a.service forgotten", "changed file:/a removed")
 }
+
+func TestPauseStartsAdoptedContainerAfterDrain(t *testing.T) {
+	const text = "resources: [{adopt: true, container: {name: app, image: i}}]"
+	stopped := func(w *Work) { w.Declaration.Find("container:app").Stopped = true }
+	paused := pausedWith(resource.Pause{})
+	m := newFake()
+	l := newLedger(m.powerSupply)
+	m.resources["container:app"] = (&resource.Container{Image: "i", Mounts: []resource.Mount{{Source: "/srv", Target: "/data"}}}).State(true)
+	apply(t, m, l, text)
+
+	expect(t, apply(t, m, l, text, paused), "ok", "ok container:app")
+	expect(t, apply(t, m, l, text, paused, stopped), "changed", "changed container:app stopped")
+	expect(t, apply(t, m, l, text, paused), "changed", "changed container:app started")
+}
