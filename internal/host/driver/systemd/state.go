@@ -17,7 +17,7 @@ import (
 func RunStates(names []string, timeout time.Duration) ([]agent.RunState, error) {
 	out := &tool.Tail{Limit: 1024 * (len(names) + 1)}
 	const properties = "LoadState,ActiveState,SubState,Type,Result,ExecMainCode,ExecMainStatus,InvocationID,NRestarts," +
-		"RemainAfterExit,SourcePath,StateChangeTimestampMonotonic,ActiveEnterTimestampMonotonic"
+		"Job,RemainAfterExit,SourcePath,StateChangeTimestampMonotonic,ActiveEnterTimestampMonotonic"
 	command := []string{"systemctl", "show", "--property=" + properties, "--"}
 	if err := tool.RunTo(out, append(command, names...), timeout, nil); err != nil {
 		return nil, tool.WithOutput(err, out.String())
@@ -51,11 +51,18 @@ func parseUnitStates(names []string, output string) ([]agent.RunState, error) {
 			Instance: p["InvocationID"] + "/" + p["NRestarts"],
 			Restarts: restarts,
 			Finished: hasFinished(p),
-			Changing: slices.Contains([]string{"activating", "deactivating"}, p["ActiveState"]),
+			Changing: isChanging(p),
 			Exited:   strings.HasPrefix(p["SubState"], "auto-restart"),
 		}
 	}
 	return all, nil
+}
+
+// isChanging reports whether the unit with the properties p is starting or stopping, or waits for its turn to
+// start. systemd restarts a unit together with one that it requires, and it is inactive until that one is up.
+func isChanging(p map[string]string) bool {
+	isQueued := p["ActiveState"] == "inactive" && p["Job"] != ""
+	return isQueued || slices.Contains([]string{"activating", "deactivating"}, p["ActiveState"])
 }
 
 // hasFinished reports whether the unit with the properties p is a oneshot service that has done its work. One

@@ -43,6 +43,22 @@ func TestParseUnitStates(t *testing.T) {
 	}
 }
 
+func TestQueuedUnitIsChanging(t *testing.T) {
+	for properties, want := range map[string]bool{
+		"ActiveState=inactive\nJob=42": true,
+		"ActiveState=inactive\nJob=":   false,
+		"ActiveState=failed\nJob=42":   false,
+	} {
+		states, err := parseUnitStates([]string{"app.service"}, properties)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := states[0].Changing; got != want {
+			t.Errorf("%q: got Changing %v, want %v", properties, got, want)
+		}
+	}
+}
+
 func TestDaemonOfInitScript(t *testing.T) {
 	script := filepath.Join(t.TempDir(), "init.d", "old")
 	if err := os.Mkdir(filepath.Dir(script), 0o755); err != nil {
