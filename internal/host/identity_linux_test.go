@@ -16,6 +16,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/host/nodeclient"
 	"muster.internal/internal/host/state"
 )
@@ -67,7 +68,7 @@ func (b *testHost) openNode(duringApply func()) drivenNode {
 	output := new(strings.Builder)
 	l := &linuxNode{
 		ctx: b.t.Context(), stop: func() {}, e: &env{out: output, err: output, machine: newMachine(slog.New(slog.DiscardHandler))}, dir: b.state, apiKey: c.APIKey,
-		subsystems: subsystems{monitor: newMonitor("", idleMachine())},
+		subsystems: subsystems{monitor: newMonitor("", idleMachine()), logs: logstream.NewServer(b.t.Context(), nil)},
 	}
 	addresses, err := l.e.learnAddresses(b.state, c)
 	if err != nil {

@@ -227,6 +227,9 @@ func (n *linuxNode) Load() (h agent.PersistedState, err error) {
 		n.e.logf("the saved declaration is damaged; requesting it again: %v", err)
 		return agent.PersistedState{}, nil
 	}
+	if h.Delivered != nil {
+		n.logs.MaskSecrets(h.Delivered) // a reverted part is no longer applied, but its workloads' logs remain
+	}
 	return h, err
 }
 

@@ -33,3 +33,23 @@ func TestModuleCommandOutcomes(t *testing.T) {
 		}
 	}
 }
+
+func TestSecretOfRevertedPartIsMaskedAfterRestart(t *testing.T) {
+	l := &linuxNode{dir: t.TempDir(), subsystems: subsystems{logs: logstream.NewServer(t.Context(), nil)}}
+	defer l.logs.Close()
+	secret := resource.Resource{File: &resource.File{Path: "/key", Secret: true, Content: "hunter2hunter2"}}
+	saved := agent.PersistedState{
+		Newest:      2,
+		Declaration: &resource.Declaration{Generation: 2, Resources: []resource.Resource{}},
+		Delivered:   &resource.Declaration{Generation: 2, Resources: []resource.Resource{secret}},
+	}
+	if err := l.Save(saved); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := l.Load(); err != nil {
+		t.Fatal(err)
+	}
+	if got, want := l.logs.SanitizeLine("key hunter2hunter2"), "key [secret]"; got != want {
+		t.Errorf("got the line %q, want %q", got, want)
+	}
+}

@@ -86,11 +86,14 @@ func (s *Server) Close() {
 // SetDeclaration records the secrets and workloads of d. Call it before applying d, so
 // that a new secret is masked before any program can log it.
 func (s *Server) SetDeclaration(d *resource.Declaration) {
-	s.masker.add(d.SecretTexts())
+	s.MaskSecrets(d)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.declared = resource.Declaration{Workloads: d.Workloads}
 }
+
+// MaskSecrets hides the secrets of d in all log lines from now on.
+func (s *Server) MaskSecrets(d *resource.Declaration) { s.masker.add(d.SecretTexts()) }
 
 // Start starts a stream in the background for each request in a.Logs that is not being served yet.
 func (s *Server) Start(a api.LinkResponse, c setup.Credential, to Uploader) {
