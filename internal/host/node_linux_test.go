@@ -15,7 +15,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/credential"
-	"muster.internal/internal/host/agent"
 	"muster.internal/internal/proto/setup"
 )
 
