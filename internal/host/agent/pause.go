@@ -94,6 +94,7 @@ func (n *node) followPause() {
 }
 
 // pausing returns h as it is during a pause that began in the given boot, with any confirmation set aside.
+// It ends the trials, because a workload that an operator stops or breaks says nothing about the change.
 func (h PersistedState) pausing(boot string) PersistedState {
 	paused := *cmp.Or(h.Paused, &PausedState{Boot: boot})
 	if pending := h.PendingConfirm; pending != nil {
@@ -103,6 +104,7 @@ func (h PersistedState) pausing(boot string) PersistedState {
 	}
 	h.Trials = nil // an operator may stop a workload now, which must not revert its part
 	h.Paused, h.PendingConfirm = &paused, nil
+	h.Trials = nil
 	return h
 }
 
