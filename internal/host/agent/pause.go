@@ -102,7 +102,6 @@ func (h PersistedState) pausing(boot string) PersistedState {
 		paused.Confirm = new(*cmp.Or(paused.Confirm, pending))
 		paused.Confirm.Within = max(paused.Confirm.Within, pending.Within)
 	}
-	h.Trials = nil // an operator may stop a workload now, which must not revert its part
 	h.Paused, h.PendingConfirm = &paused, nil
 	h.Trials = nil
 	return h
