@@ -155,6 +155,16 @@ type NodeReport struct {
 	Report     resource.Report `json:"report"`
 	// Notable is the newest apply report with a result other than ok.
 	Notable *resource.Report `json:"notable,omitempty"`
+	// FailureLogs holds the log lines of the node's recent failures, including those that have ended,
+	// oldest first. Only callers that may read logs get them.
+	FailureLogs []FailureLog `json:"failure_logs,omitempty"`
+}
+
+// A FailureLog holds the last log lines that an agent reported with a failure.
+type FailureLog struct {
+	Subject    string    `json:"subject"` // the ref of a resource, or the ID of a placement
+	ReportedAt time.Time `json:"reported_at"`
+	Lines      []string  `json:"lines"`
 }
 
 // NodeOwned lists the resources that a node's agent manages, as last reported.

@@ -129,6 +129,9 @@ type Rollout struct {
 	// NodeLimit). If a patch rollout with Limited set halts, the automatic patching of the rest of the
 	// fleet continues.
 	Limited bool `json:"limited,omitempty"`
+	// FailedPlacement is the ID of the placement whose failure made the planner roll back a module
+	// rollout. Its last log lines are in the NodeReport of its node.
+	FailedPlacement string `json:"failed_placement_id,omitempty"`
 	// RollbackOf is the ID of the rollout that this one undoes.
 	RollbackOf string `json:"rollback_of,omitempty"`
 	// UndoRequest says who asked to undo this rollout, and why. It is zero after an automatic rollback.

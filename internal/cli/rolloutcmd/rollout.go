@@ -119,14 +119,14 @@ use its ID.`,
 				printEvidence(ctx, a, f, d)
 				return err
 			}
-			return checkNotRolledBack(ctx, f, ref, d.Rollout)
+			return checkNotRolledBack(ctx, a, f, ref, d.Rollout)
 		}),
 	}
 }
 
 // checkNotRolledBack returns an error if the user's argument, ref, is a module's name, and that module's latest
 // rollout r is a rollback that no operator has acknowledged. The error describes the rollout that failed.
-func checkNotRolledBack(ctx context.Context, f api.Fleet, ref string, r api.Rollout) error {
+func checkNotRolledBack(ctx context.Context, a *cmdutil.App, f api.Fleet, ref string, r api.Rollout) error {
 	if ref != r.Module || r.RollbackOf == "" || r.Acknowledged {
 		return nil
 	}
@@ -134,6 +134,7 @@ func checkNotRolledBack(ctx context.Context, f api.Fleet, ref string, r api.Roll
 	if err != nil {
 		return err
 	}
+	printRollbackEvidence(ctx, a, f, undone.Rollout)
 	return rolloutFailure(undone.Rollout)
 }
 
@@ -161,7 +162,7 @@ func waitForRef(ctx context.Context, a *cmdutil.App, f api.Fleet, ref string) (c
 		if err != nil {
 			return "", err
 		}
-		return "", checkNotRolledBack(ctx, f, ref, d.Rollout)
+		return "", checkNotRolledBack(ctx, a, f, ref, d.Rollout)
 	}, nil
 }
 

@@ -1,8 +1,11 @@
 package rolloutcmd
 
 import (
+	"cmp"
 	"context"
 	"slices"
+	"strings"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
@@ -11,11 +14,16 @@ import (
 // maxNodesWithEvidence limits how many failed nodes have their logs shown.
 const maxNodesWithEvidence = 3
 
-// printEvidence prints the last log lines of the units that have halted a rollout. A rollout does not store
-// them, because not everybody who may see it may read logs. Whatever cannot be read is left out: the rollout's
-// own error matters more, and names the units.
+// replicaClockSkew is how much later than a rollback its cause may seem to have been reported, because
+// different replicas of musterd may have recorded the two.
+const replicaClockSkew = 2 * time.Second
+
+// printEvidence prints the last log lines of the units that have halted or rolled back a rollout. A rollout
+// does not store them, because not everybody who may see it may read logs. Whatever cannot be read is left out:
+// the rollout's own error matters more, and names the units.
 func printEvidence(ctx context.Context, a *cmdutil.App, f api.Fleet, d api.RolloutDetail) {
 	if d.State != api.RolloutHalted {
+		printRollbackEvidence(ctx, a, f, d.Rollout)
 		return
 	}
 	var failed []api.RolloutNode
@@ -44,6 +52,36 @@ func printEvidence(ctx context.Context, a *cmdutil.App, f api.Fleet, d api.Rollo
 			}
 		}
 	}
+}
+
+// printRollbackEvidence prints the log lines of the failure for which the planner has rolled r back, if it has.
+// The node runs the old version by now, so these are the last lines that it reported before the rollback.
+func printRollbackEvidence(ctx context.Context, a *cmdutil.App, f api.Fleet, r api.Rollout) {
+	if r.FailedPlacement == "" {
+		return
+	}
+	p, err := f.Placement(ctx, r.FailedPlacement)
+	if err != nil {
+		return
+	}
+	report, err := f.NodeReport(ctx, p.NodeID)
+	if err != nil {
+		return
+	}
+	var lines []string
+	for _, log := range report.FailureLogs {
+		if log.Subject != p.ID && !strings.Contains(r.Reason, log.Subject) {
+			continue // it is about neither the placement nor the resource that failed
+		}
+		limit := r.ProgressAt
+		if lines == nil {
+			limit = limit.Add(replicaClockSkew)
+		}
+		if !log.ReportedAt.Before(r.StartedAt) && !log.ReportedAt.After(limit) {
+			lines = log.Lines
+		}
+	}
+	cmdutil.PrintLogExcerpt(a.Stderr, p.Name+" on "+cmp.Or(p.Hostname, p.NodeID), lines)
 }
 
 // isAboutToHalt reports whether the planner's next blueprint halts the rollout. Only that blueprint names

@@ -33,7 +33,7 @@ func WaitForModules(a *cmdutil.App, f api.Fleet, versions map[string]int64) cmdu
 		firstPending := ""
 		for _, name := range slices.Sorted(maps.Keys(left)) {
 			if desired := desiredVersion(modules, name); desired != left[name] {
-				if err := checkReplacedVersion(ctx, f, name, left[name], desired, started[name]); err != nil {
+				if err := checkReplacedVersion(ctx, a, f, name, left[name], desired, started[name]); err != nil {
 					return "", err
 				}
 				delete(left, name)
@@ -82,13 +82,14 @@ func WaitForRollout(a *cmdutil.App, f api.Fleet, r *api.Rollout) cmdutil.Conditi
 // otherwise an error. sawRollout says whether the caller has seen the rollout during this wait. If not,
 // a completed rollout does not count, because it may date from an earlier deployment of the same
 // version. desired is the version that has replaced it, or 0 if the module was removed.
-func checkReplacedVersion(ctx context.Context, f api.Fleet, name string, version, desired int64, sawRollout bool) error {
+func checkReplacedVersion(ctx context.Context, a *cmdutil.App, f api.Fleet, name string, version, desired int64, sawRollout bool) error {
 	all, err := api.All(ctx, f.Rollouts, api.RolloutFilter{Module: name})
 	if err != nil {
 		return err
 	}
 	if i := slices.IndexFunc(all, func(r api.Rollout) bool { return r.To.Version == version }); i >= 0 {
 		if all[i].State == api.RolloutRolledBack {
+			printRollbackEvidence(ctx, a, f, all[i])
 			return rolloutFailure(all[i])
 		}
 		if all[i].State == api.RolloutCompleted && sawRollout {

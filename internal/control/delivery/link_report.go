@@ -204,6 +204,9 @@ func (op Operations) NodeReport(ctx context.Context, nodeID string) (api.NodeRep
 			r.Notable = new(r.Notable.WithHiddenHashes())
 		}
 	}
+	if r.FailureLogs, err = op.failureLogs(ctx, nodeID); err != nil {
+		return r, err
+	}
 	return r, attachExcerpts(ctx, op, nodeID, reportExcerpts, r.Report.Lines, reportExcerpt)
 }
 

@@ -320,7 +320,7 @@ func (p *plan) detectFailures(mod *moduleState) {
 	// be, tested on another node.
 	excusesFailingNodes := mod.progress.expectedFailures > 0 && (mod.canaryPassed() || p.hasWorkingNode(mod))
 
-	failure := "" // the first failure that counts against the rollout
+	failure, failedID := "", "" // the first failure that counts against the rollout
 	for _, r := range mod.placements {
 		n, pl := p.resolve(r)
 		if !pl.Declared() || !mod.isUpdated(pl) || n.mustKeepPlacements() {
@@ -358,6 +358,7 @@ func (p *plan) detectFailures(mod *moduleState) {
 			p.reportRefusal(n.subjectOf(pl), failedAsBefore, pl.Name, n.title(), reason)
 		case failure == "":
 			failure = fmt.Sprintf("%s on %s failed: %s", pl.Name, n.title(), reason)
+			failedID = pl.ID
 		}
 	}
 	if failure == "" || rollout.Forced {
@@ -367,15 +368,11 @@ func (p *plan) detectFailures(mod *moduleState) {
 	hasEarlierVersion := rollout.From.Version != 0 && rollout.From.Version != rollout.To.Version
 	canRollBack := hasEarlierVersion && mod.desired.RollsBack() && p.changesWorkload(mod)
 	if rollout.State == api.RolloutProgressing && canRollBack {
+		rollout.FailedPlacement = failedID
 		p.transition(rollout, lifecycle.UndoRollout, failure)
 	} else {
 		p.transition(rollout, lifecycle.HaltRollout, failure)
 	}
-}
-
-// startedBeforeResume reports whether verification v began before an operator last resumed the rollout.
-func startedBeforeResume(v *api.Verification, rollout *api.Rollout) bool {
-	return !v.StartedAt.IsZero() && v.StartedAt.Before(rollout.ResumedAt)
 }
 
 // retryPlacement restarts the unverified placement r for another attempt, because its rollout was

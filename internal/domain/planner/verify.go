@@ -269,6 +269,11 @@ func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 	return ""
 }
 
+// startedBeforeResume reports whether verification v began before an operator last resumed the rollout.
+func startedBeforeResume(v *api.Verification, rollout *api.Rollout) bool {
+	return !v.StartedAt.IsZero() && v.StartedAt.Before(rollout.ResumedAt)
+}
+
 // hasPassed reports whether t has passed. If not, it also asks for another plan at t, so that the
 // caller's wait ends on time.
 func (p *plan) hasPassed(t time.Time) bool {

@@ -183,6 +183,21 @@ func TestLogExcerptsNeedPermission(t *testing.T) {
 		if _, health := read(p.Full); health.Placements[0].Log != nil {
 			p.Errorf("a healthy placement has the excerpt %q", health.Placements[0].Log)
 		}
+
+		// The lines outlast the failures, for the same callers.
+		p.OK(h.Client.LinkReport(p.Context(), resource.Report{Generation: 1, Finished: p.Clock(), Outcome: resource.OutcomeOK}))
+		r, _ = read(p.Full)
+		kept := map[string][]string{}
+		for _, failure := range r.FailureLogs {
+			kept[failure.Subject] = failure.Lines
+		}
+		for _, subject := range []string{"service:web.service", "p1"} {
+			if !slices.Equal(kept[subject], want) {
+				p.Errorf("after the failure of %s, a full key got %q, want %q", subject, kept[subject], want)
+			}
+		}
+		r, _ = read(p.Viewer)
+		p.CheckNoSecrets("a viewer's response", ToJSON(p, r))
 	})
 }
 
