@@ -221,6 +221,7 @@ const (
 	AttentionPlacementUnhealthy AttentionKind = "placement_unhealthy"
 	AttentionModuleReturning    AttentionKind = "module_returning"
 	AttentionApplyFailed        AttentionKind = "apply_failed"
+	AttentionRecurringDrift     AttentionKind = "recurring_drift"
 	AttentionDeliveryFailed     AttentionKind = "delivery_failed"
 	AttentionSetupFailed        AttentionKind = "setup_failed"
 	AttentionErasureFailed      AttentionKind = "erasure_failed"
@@ -286,7 +287,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionDataWaiting, AttentionHardwareWarning, AttentionPatchMissed, AttentionPlanningStopped,
 	AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentRolledBack, AttentionClockStepped,
 	AttentionClockSkew, AttentionWebhookFailing, AttentionModuleRolledBack, AttentionAccessWithheld,
-	AttentionLabelsLost, AttentionSecurityUpdates, AttentionUpdatesUnknown, AttentionNoSecuritySource,
+	AttentionRecurringDrift, AttentionLabelsLost, AttentionSecurityUpdates, AttentionUpdatesUnknown, AttentionNoSecuritySource,
 	AttentionAutomaticUpdates, AttentionRebootNeeded, AttentionImageOutdated, AttentionAwaitingApproval,
 	AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
 	AttentionConfigPaused, AttentionGuestStopped, AttentionJobSlow, AttentionHardwareDiffers,

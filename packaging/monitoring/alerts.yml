@@ -262,7 +262,7 @@ groups:
           description: Run "muster rollout ls --all" to see the reason.
 
       - alert: MusterFleetNeedsAttention
-        expr: max without (instance, severity) (muster_attention_items{kind=~"master_key_exposed|secret_exposed|placement_unhealthy|placement_overdue|placement_flapping|spread_lost|plan_waiting|name_reported|apply_failed|module_rolled_back|access_withheld|labels_lost|agent_rolled_back|delivery_failed|cannot_boot|boot_limit|setup_failed|conflict|plan_refused|guest_stuck|booter_down|webhook_failing|unused_disk_failing|disk_warning|scrub_overdue|automatic_updates|updates_unknown|no_security_source"}) > 0
+        expr: max without (instance, severity) (muster_attention_items{kind=~"master_key_exposed|secret_exposed|placement_unhealthy|placement_overdue|placement_flapping|spread_lost|plan_waiting|name_reported|apply_failed|recurring_drift|module_rolled_back|access_withheld|labels_lost|agent_rolled_back|delivery_failed|cannot_boot|boot_limit|setup_failed|conflict|plan_refused|guest_stuck|booter_down|webhook_failing|unused_disk_failing|disk_warning|scrub_overdue|automatic_updates|updates_unknown|no_security_source"}) > 0
         for: 30m
         labels:
           severity: warning

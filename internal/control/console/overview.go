@@ -135,7 +135,7 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{linkButton("View budget", "/rollouts/budget")}
 	case a.Kind == api.AttentionHardwareDiffers:
 		i.Buttons = []button{linkButton("Compare", href("/machines", a.Machine, "hardware"))}
-	case a.Kind == api.AttentionApplyFailed, a.Kind == api.AttentionJobSlow:
+	case a.Kind == api.AttentionApplyFailed, a.Kind == api.AttentionRecurringDrift, a.Kind == api.AttentionJobSlow:
 		i.Buttons = []button{linkButton("View report", href("/machines", a.Machine, "configuration"))}
 	case i.Title.Href == "": // the console has no page for this kind of object
 		i.Command = a.Command

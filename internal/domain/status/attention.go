@@ -241,7 +241,7 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 	}
 	if status.RecurringDrift != "" {
 		message := fmt.Sprintf("something outside muster keeps changing %s; find and stop it, and then apply again", status.RecurringDrift)
-		l.add(api.AttentionApplyFailed, node, message, resource.RetryCommand(name))
+		l.add(api.AttentionRecurringDrift, node, message, resource.RetryCommand(name))
 	}
 	if status.Withheld != "" && n.Pause == nil { // a paused node gets the version without that access afterward
 		message := fmt.Sprintf("its declaration gives %s access that a later change revoked, so the agent withholds it; "+

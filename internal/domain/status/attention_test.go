@@ -252,7 +252,7 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) {
 			f.Health.Nodes["n1"] = api.NodeStatus{Outcome: "ok", RecurringDrift: "file:/etc/motd"}
 		},
-			"apply_failed|node n1|m001-id|node web01: something outside muster keeps changing file:/etc/motd; find and stop it, and then apply again|" +
+			"recurring_drift|node n1|m001-id|node web01: something outside muster keeps changing file:/etc/motd; find and stop it, and then apply again|" +
 				"muster machine config report web01 --now"},
 		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{Unreleased: "file:/a b"} },
 			"apply_failed|node n1|m001-id|node web01: its agent cannot confirm that file:/a b is removed or stopped; repair the cause, " +
