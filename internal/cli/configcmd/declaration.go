@@ -347,6 +347,7 @@ func generationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Cond
 			}
 		}
 		if i := slices.IndexFunc(r.Report.Lines, resource.Line.IsPending); i >= 0 {
+			cmdutil.NoteExit(ctx, work.Exit{Purpose: "to see what the node is doing", Command: "machine config report " + n.Ref()})
 			line := r.Report.Lines[i]
 			return display.Clean(fmt.Sprintf("node %s to apply %s: %s", name, line.Ref, line.Reason)), nil
 		}

@@ -31,3 +31,12 @@ func TestWaitLastsUntilTheNewAgentRuns(t *testing.T) {
 		}
 	}
 }
+
+func TestOutcomeOfAnUnfinishedApply(t *testing.T) {
+	for inProgress, want := range map[bool]resource.Outcome{true: "in progress", false: "unknown"} {
+		line := resource.Line{Ref: "file:/big", Outcome: resource.OutcomeUnknown, InProgress: inProgress}
+		if got := describeOutcome(resource.Report{Outcome: resource.OutcomeUnknown, Lines: []resource.Line{line}}); got != want {
+			t.Errorf("with InProgress %v: got %q, want %q", inProgress, got, want)
+		}
+	}
+}

@@ -68,7 +68,7 @@ Exits with code 1 if the apply failed or, with --health, if a placement is unhea
 				return err
 			}
 			err = a.PrintResult(r, func(w io.Writer) {
-				a.PrintFields(w, "node", r.NodeID, "outcome", r.Report.Outcome,
+				a.PrintFields(w, "node", r.NodeID, "outcome", describeOutcome(r.Report),
 					"reported", r.ReportedAt, "trigger", r.Report.Trigger, "version", r.Report.Version,
 					"ok", r.Report.CountOutcomes()[resource.OutcomeOK])
 				if rollback := r.Report.AgentRollback; rollback != nil {
@@ -99,6 +99,14 @@ Exits with code 1 if the apply failed or, with --health, if a placement is unhea
 	c.SuggestFor = []string{"briefing", "health"}
 	cmdutil.FlagExcludes(c, "briefing", "health")
 	return c
+}
+
+// describeOutcome returns the outcome of an apply, or says that it has none yet.
+func describeOutcome(r resource.Report) resource.Outcome {
+	if r.Outcome == resource.OutcomeUnknown && r.InProgress() {
+		return "in progress"
+	}
+	return r.Outcome
 }
 
 // showBriefing implements --briefing. It prints the result of node n's last apply for every resource,
