@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -248,7 +249,7 @@ func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 			return "its node disconnected after the change"
 		}
 	case seen != nil && (seen.Failed || seen.Kept):
-		return "it could not be applied" + reasonSuffix(seen.Reason)
+		return cmp.Or(seen.Reason, "it could not be applied")
 	case n.isLocked(at):
 	case seen != nil && !seen.Healthy && !v.HealthyAt.IsZero():
 		return "it became unhealthy" + reasonSuffix(seen.Reason)

@@ -253,7 +253,7 @@ func (a *applier) react(ref resource.Ref, how reaction) (resource.Line, error) {
 	}
 	if !a.DryRun {
 		if err := do(ref); err != nil {
-			return failedLine("cannot %s it: %v", how, err), nil
+			return failedLine("%v", err), nil
 		}
 	}
 	return resource.Line{Outcome: resource.OutcomeChanged, Action: did}, nil

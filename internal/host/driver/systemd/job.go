@@ -164,6 +164,9 @@ func (u *unit) jobError(name, verb, result string) error {
 			b.WriteString(": " + u.failure())
 		}
 	}
-	fmt.Fprintf(b, "; the unit is now %s (%s). See journalctl -u %s", u.active, u.sub, name)
+	if u.active != "failed" { // that state would only repeat the message
+		fmt.Fprintf(b, "; the unit is now %s (%s)", u.active, u.sub)
+	}
+	b.WriteString(". See journalctl -u " + name)
 	return errors.New(b.String())
 }
