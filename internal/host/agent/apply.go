@@ -288,11 +288,15 @@ func (a *applier) applyAll() error {
 // applyAndVerify applies the declared resource r, whose reference is ref, and returns its line for the
 // report. It returns only errors of the ledger.
 func (a *applier) applyAndVerify(r *resource.Resource, ref resource.Ref) (resource.Line, error) {
-	if line, isKept, err := a.keepIfPaused(r); isKept || err != nil {
+	line, isKept, err := a.keepIfPaused(r)
+	if err != nil {
 		return line, err
 	}
+	if isKept {
+		return line, nil
+	}
 	entryBefore, _ := a.ledger.Get(ref)
-	line, err := a.applyGuarded(r)
+	line, err = a.applyGuarded(r)
 	if err != nil {
 		return line, err
 	}

@@ -1,10 +1,11 @@
 package agent
 
 import (
+	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
-	"reflect"
 	"slices"
 	"time"
 
@@ -107,7 +108,7 @@ func (j *job) hasOutdatedBatch(a *applier) bool {
 		return false
 	}
 	return slices.ContainsFunc(j.owner.declaredAfter(j.ref), func(r resource.Resource) bool {
-		return r.Package != nil && !reflect.DeepEqual(&r, a.declared[r.Ref()])
+		return r.Package != nil && !isSameResource(&r, a.declared[r.Ref()])
 	})
 }
 
@@ -118,6 +119,22 @@ type goal struct {
 	restart  int64              // see resource.Workload.Restart
 	mayStart bool
 	isPaused bool
+}
+
+func (g goal) equals(other goal) bool {
+	r := other.resource
+	other.resource = g.resource
+	return g == other && isSameResource(g.resource, r)
+}
+
+// isSameResource reports whether x and y, which may be nil, declare the same.
+func isSameResource(x, y *resource.Resource) bool {
+	if x == y {
+		return true
+	}
+	xText, _ := json.Marshal(x) // a parsed resource can always be encoded
+	yText, _ := json.Marshal(y)
+	return bytes.Equal(xText, yText)
 }
 
 func (a *applier) goalOf(ref resource.Ref) goal {
@@ -205,7 +222,8 @@ func (j *Jobs) end(a *applier, err error) {
 		a.report.Lines = slices.DeleteFunc(a.report.Lines, func(l resource.Line) bool { return l.Ref == ref })
 		a.report.Lines = append(a.report.Lines, a.awaitJob(j.running[ref]))
 	}
-	if err != nil || !a.report.InProgress() {
+	mayContinue := err == nil && a.report.InProgress()
+	if !mayContinue {
 		j.unfinished = nil
 	}
 }
@@ -234,7 +252,7 @@ func (j *Jobs) begin(a *applier) {
 	maps.DeleteFunc(j.marks, func(d dependent, _ resource.Ref) bool { return j.parts[d.workload] == nil })
 	maps.DeleteFunc(j.results, func(ref resource.Ref, _ result) bool { return j.parts[ref] == nil })
 	for ref, job := range j.running {
-		if a.Trigger == TriggerCutOff || !reflect.DeepEqual(job.goal, a.goalOf(ref)) || job.hasOutdatedBatch(a) {
+		if a.Trigger == TriggerCutOff || !job.goal.equals(a.goalOf(ref)) || job.hasOutdatedBatch(a) {
 			job.withdraw()
 		}
 	}

@@ -3,7 +3,6 @@ package agent
 import (
 	"cmp"
 	"fmt"
-	"reflect"
 	"slices"
 	"time"
 
@@ -259,7 +258,7 @@ func (a *applier) noteInProgress(ref resource.Ref, reason string, jobSince *time
 	line := resource.Line{Ref: ref, Outcome: resource.OutcomeUnknown}
 	last, hasResult := a.Jobs.results[ref]
 	switch {
-	case !hasResult || !reflect.DeepEqual(last.goal, a.goalOf(ref)):
+	case !hasResult || !last.goal.equals(a.goalOf(ref)):
 	case isAsDeclared(last.line.Outcome):
 		if a.declared[ref] != nil && !a.mayNeedReaction(ref) {
 			line.Outcome = resource.OutcomeOK
