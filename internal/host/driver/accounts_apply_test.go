@@ -198,9 +198,9 @@ func testGroups(h *testHost) {
 func testAccountsAreVisibleAtOnce(h *testHost) {
 	const changed = "changed"
 	h.Apply(`{user: {name: 3proxy, system: true}}, {directory: {path: /srv/a, owner: 3proxy}},
-		{action: {name: add, command: [useradd, -r, by-action]}}, {directory: {path: /srv/b, owner: by-action}}, {user: {name: by-action}},
+		{action: {name: add, command: [useradd, -r, by-action]}}, {user: {name: by-action}}, {directory: {path: /srv/b, owner: by-action}},
 		{file: {path: /etc/systemd/system/add.service, content: "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/usr/sbin/useradd -r by-service\n[Install]\nWantedBy=multi-user.target\n"}},
-		{service: {name: add}}, {directory: {path: /srv/c, owner: by-service}}`, changed, changed, changed, changed, "ok", changed, changed, changed)
+		{service: {name: add}}, {directory: {path: /srv/c, owner: by-service}}`, changed, changed, changed, "ok", changed, changed, changed, changed)
 	h.expectOutput("stat -c %U /srv/a /srv/b /srv/c", "3proxy\nby-action\nby-service")
 	if o, _ := h.Ledger.Get("user:by-action"); o.Origin != resource.OriginFound {
 		h.Errorf("the agent takes a user that an action created for its own: %+v", o)
