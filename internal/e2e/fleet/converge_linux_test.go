@@ -185,6 +185,7 @@ func (m *realMachine) testCrash() {
 			m.Errorf("the report does not name the signal: %+v", r)
 		}
 		m.mustExec("systemctl", "is-active", "app-1.2.service")
+		// The control plane would drop the report of the next crash if it equaled the newest report.
+		m.wantLine(m.applyAgain(), "service:app-1.2.service", "ok")
 	}
-	m.wantLine(m.applyAgain(), "service:app-1.2.service", "ok")
 }
