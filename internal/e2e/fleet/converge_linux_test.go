@@ -66,12 +66,13 @@ func (m *realMachine) applyAgain() resource.Report {
 	return m.awaitReport(func(r resource.Report) bool { return r.Started.After(last.Started) })
 }
 
+// awaitReport returns the first report of a finished apply for which wanted is true.
 func (m *realMachine) awaitReport(wanted func(resource.Report) bool) (r resource.Report) {
 	m.Helper()
 	m.waitUntil(m.name+" has reported", func() bool {
 		reported, err := m.Admin.NodeReport(m.Context(), m.node)
 		r = reported.Report
-		return err == nil && wanted(r)
+		return err == nil && !r.InProgress() && wanted(r)
 	})
 	return r
 }

@@ -153,7 +153,7 @@ func TestAgentLeaksForReal(t *testing.T) {
 		var r api.NodeReport
 		f.waitUntil(fmt.Sprint("apply ", n, " is reported"), func() bool {
 			r, err = f.Admin.NodeReport(t.Context(), m.node)
-			return err == nil && r.Report.Generation == declared.Declaration.Generation
+			return err == nil && r.Report.Generation == declared.Declaration.Generation && !r.Report.InProgress()
 		})
 		for _, l := range r.Report.Lines {
 			if l.Outcome == resource.OutcomeChanged {

@@ -131,7 +131,7 @@ func awaitNodeReport(t *testing.T, ctx context.Context, s *lab.Site, m *lab.Mach
 	err := s.Until(ctx, m.Name+" reports", func() (bool, error) {
 		var err error
 		r, err = s.Operator.NodeReport(ctx, id)
-		return err == nil && matches(r.Report), err
+		return err == nil && !r.Report.InProgress() && matches(r.Report), err
 	})
 	if err != nil {
 		t.Fatalf("%v%s", err, m.Tail())
