@@ -125,8 +125,8 @@ type BlueprintNode struct {
 	// Overlay is the node's membership of the WireGuard overlay network, or nil if the node has
 	// never had an overlay address. It is shared between blueprints and must not be modified.
 	Overlay *OverlayMember `json:"overlay,omitempty"`
-	// Variables holds, by variable name, those labels and other per-node values that the templates
-	// of modules use.
+	// Variables holds the labels and values that muster 0.1.0 recorded for the node, by variable name. It
+	// serves the placements whose Inputs lack them.
 	Variables map[string]string `json:"variables,omitempty"`
 	State     NodeState         `json:"state"`
 	// Generation is the generation of the node's declaration, or 0 if it never had one.
@@ -174,14 +174,20 @@ type BlueprintPlacement struct {
 	Replaces string `json:"replaces,omitempty"`
 	// Guest is the ID of the entry in Blueprint.Guests that the placement runs.
 	Guest string `json:"guest_id,omitempty"`
-	// Inputs holds the values of template variables, and Secrets the versions of secrets, that the
-	// placement currently uses. They list only those whose change would restart the placement, and
-	// the planner updates them only when the disruption budget allows a restart. For a variable
-	// that lists placements, such as peers, the value in Inputs is a key of Blueprint.Groups.
+	// Version, Inputs and Secrets are the placement's revision, which only a rollout changes. Inputs
+	// holds the values of template variables, and Secrets the versions of secrets. For a variable that
+	// lists placements, such as peers, the value in Inputs is a key of Blueprint.Groups. Both leave out
+	// what reaches all placements at once, such as a list that restarts and reloads nothing.
 	Inputs  map[string]string `json:"inputs,omitempty"`
 	Secrets map[string]int64  `json:"secrets,omitempty"`
-	// Revocations lists the access that the placement's version grants, and that was taken away while
-	// a pause of its node kept the placement from being updated. It is shared between blueprints.
+	// Changes lists the changes of Inputs and Secrets that rollouts make, sorted by name. It is shared
+	// between blueprints.
+	Changes []InputChange `json:"changes,omitempty"`
+	// Dependents lists the IDs of the placements on the same node that depend on this one, and were
+	// healthy when a rollout last changed it. It is shared between blueprints.
+	Dependents []string `json:"dependents,omitempty"`
+	// Revocations lists the access that the placement's version grants, and that was taken away while a
+	// pause of its node or a halt kept the placement from being updated. It is shared between blueprints.
 	Revocations []resource.Revocation `json:"revocations,omitempty"`
 	// Unverified is set from a start or restart until the placement has stayed healthy for as long
 	// as a rollout requires. It is shared between blueprints and must not be modified.
@@ -191,6 +197,9 @@ type BlueprintPlacement struct {
 	// between blueprints and must not be modified.
 	Progress *PhaseProgress `json:"progress,omitempty"`
 	Flaps    *Flaps         `json:"flaps,omitempty"`
+	// Unlisted says why the placement is left out of the lists that other modules have of its module: it
+	// is about to stop, and waits for their placements to get the new list.
+	Unlisted WithdrawalCause `json:"unlisted,omitempty"`
 	// MoveRequested is set on a replica that an operator has asked to leave its node.
 	MoveRequested bool `json:"move_requested,omitempty"`
 	// RestartRequested is set while a restart that an operator has asked for waits for the
@@ -246,6 +255,9 @@ type Verification struct {
 	StartedAt time.Time `json:"started_at"`
 	// Restarted is set if the placement was available before this start.
 	Restarted bool `json:"restarted,omitempty"`
+	// Rollouts lists the IDs of the rollouts whose changes are being verified. If it is empty, the start
+	// had another cause, and counts for every rollout that has changed the placement.
+	Rollouts []string `json:"rollouts,omitempty"`
 	// AlreadyFailing is set if something else on the node was failing when the placement was
 	// started. If the placement fails too, the cause may be the node and not the module's version.
 	AlreadyFailing bool `json:"already_failing,omitempty"`

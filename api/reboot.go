@@ -158,7 +158,7 @@ func (r Rollout) ChangedImages() bool { return slices.ContainsFunc(r.Nodes, Roll
 // FollowsWindows reports whether the rollout's nodes wait for a maintenance window.
 func (r Rollout) FollowsWindows() bool {
 	isOverridden := r.Forced || r.IgnoresWindows
-	return r.Kind != RolloutModule && r.RollbackOf == "" && !isOverridden
+	return r.Kind == RolloutReboot && r.RollbackOf == "" && !isOverridden
 }
 
 // Deadline returns how long a node may take for each step of a reboot rollout.

@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
@@ -11,7 +10,7 @@ import (
 )
 
 // RolloutService follows and controls rollouts. A ref is a rollout ID, or a module name for that
-// module's latest rollout. After a change to the module, the name selects the rollout of that
+// module's rollout that needs an operator, is unfinished or is the latest. After a change to the module, the name selects the rollout of that
 // change, even if the planner has not run yet. If that rollout cannot start, for example because an
 // operator has stopped the planner, it has no ID and cannot be paused, resumed or undone.
 type RolloutService interface {
@@ -71,7 +70,8 @@ const rolloutRefParam = `path:"ref" maxLength:"128" doc:"Rollout ID, or a module
 type RolloutKind string
 
 const (
-	RolloutModule RolloutKind = "module" // updates the placements of one module
+	RolloutModule RolloutKind = "module" // gives another version to the placements of one module
+	RolloutInputs RolloutKind = "inputs" // gives them other secrets, labels, values or lists of members
 	RolloutReboot RolloutKind = "reboot" // reboots nodes, optionally into another image, or patches them
 )
 
@@ -112,6 +112,15 @@ type Rollout struct {
 	Module string   `json:"module,omitempty"`
 	From   Revision `json:"from,omitzero"`
 	To     Revision `json:"to,omitzero"`
+	// Inputs names the inputs of the module's templates that the rollout changes; see InputChange.Name.
+	// A rollout of a version has the labels and values that were changed together with the version.
+	Inputs []string `json:"inputs,omitempty"`
+	// Automatic is set if the inputs follow the fleet, and no operator has chosen them. Lists of members
+	// and the addresses of nodes do. Such a rollout leaves the history when it ends.
+	Automatic bool `json:"automatic,omitempty"`
+	// Revokes is set if the inputs take access away. Such a rollout has no canary, does not halt, and
+	// cannot be paused or undone.
+	Revokes bool `json:"revokes,omitempty"`
 	// Image, DeadlineSeconds and Nodes describe a reboot rollout; see RebootRequest.
 	Image           ImageRef      `json:"image,omitzero"`
 	DeadlineSeconds int           `json:"deadline_seconds,omitempty"`
@@ -129,11 +138,13 @@ type Rollout struct {
 	// NodeLimit). If a patch rollout with Limited set halts, the automatic patching of the rest of the
 	// fleet continues.
 	Limited bool `json:"limited,omitempty"`
-	// FailedPlacement is the ID of the placement whose failure made the planner roll back a module
-	// rollout. Its last log lines are in the NodeReport of its node.
+	// FailedPlacement is the ID of the placement whose failure made the planner halt or roll back the
+	// rollout of a module. Its last log lines are in the NodeReport of its node.
 	FailedPlacement string `json:"failed_placement_id,omitempty"`
 	// RollbackOf is the ID of the rollout that this one undoes.
 	RollbackOf string `json:"rollback_of,omitempty"`
+	// RollbackReason is the Reason of that rollout, if it changed a module.
+	RollbackReason string `json:"rollback_reason,omitempty"`
 	// UndoRequest says who asked to undo this rollout, and why. It is zero after an automatic rollback.
 	UndoRequest Cause `json:"undo_request,omitzero"`
 	// Acknowledged applies only to a rollback (see RollbackOf). It is set once an operator has accepted
@@ -206,6 +217,12 @@ func (r Rollout) Title() string {
 	if r.Kind == RolloutModule {
 		return fmt.Sprintf("rollout of %s version %d", r.Module, r.To.Version)
 	}
+	if r.Kind == RolloutInputs && r.RollbackOf != "" {
+		return fmt.Sprintf("rollback of %s of %s", DescribeInputs(r.Inputs), r.Module)
+	}
+	if r.Kind == RolloutInputs {
+		return fmt.Sprintf("rollout of %s to %s", DescribeInputs(r.Inputs), r.Module)
+	}
 	if r.Patch != nil {
 		return "patch rollout " + r.ID
 	}
@@ -215,16 +232,32 @@ func (r Rollout) Title() string {
 	return fmt.Sprintf("%s rollout %s", r.Kind, r.ID)
 }
 
-// A Revision is a version of a module, together with the versions of those secrets that restart the
-// module's placements when they change.
-type Revision struct {
-	Version int64            `json:"version"`
-	Secrets map[string]int64 `json:"secrets,omitempty"`
+// Ref returns what names the rollout in a command while it is active: its module if it changes a version,
+// and otherwise its ID.
+func (r Rollout) Ref() string {
+	if r.Kind == RolloutModule {
+		return r.Module
+	}
+	return r.ID
 }
 
-// Equal reports whether two revisions are the same.
-func (r Revision) Equal(o Revision) bool {
-	return r.Version == o.Version && maps.Equal(r.Secrets, o.Secrets)
+// CanBeUndone reports whether the rollout of a module has something to return to.
+func (r Rollout) CanBeUndone() bool {
+	if r.Kind == RolloutInputs {
+		return r.RollbackOf == "" && !r.Revokes
+	}
+	return r.From.Version != 0 && r.From.Version != r.To.Version
+}
+
+// WithholdsInputs reports whether r, a rollout of the target blueprint, keeps desired inputs from placements
+// because they were rolled back.
+func (r Rollout) WithholdsInputs() bool { return r.RollbackOf != "" && len(r.Inputs) > 0 }
+
+// A Revision identifies the module version at one end of a rollout.
+type Revision struct {
+	Version int64 `json:"version"`
+	// Secrets is set only in the rollouts of muster 0.1.0, which changed versions and secrets together.
+	Secrets map[string]int64 `json:"secrets,omitempty"`
 }
 
 // A RolloutFilter selects rollouts.
@@ -232,6 +265,11 @@ type RolloutFilter struct {
 	Paging
 	Module string `query:"module" maxLength:"256" doc:"Name of a module"`
 	Active bool   `query:"active" doc:"Only rollouts that have not ended"`
+	// Inputs selects the rollouts that carry the current values of some inputs to placements, or have failed
+	// to. It lists their names with commas. A name that ends in a dot stands for all that begin with it. The
+	// rollouts come in one page, and one that the planner has yet to start has no ID.
+	Inputs string `query:"inputs" maxLength:"4096" doc:"Only rollouts of the current values of these inputs, such as secret_NAME,values."`
+	Nodes  string `query:"nodes" maxLength:"4096" doc:"With inputs, only rollouts that change a placement on the nodes with these IDs"`
 }
 
 // A RolloutRequest pauses or undoes a rollout.

@@ -14,32 +14,26 @@ import (
 // modules; see SampleWorkloads. Variables that are fixed for a placement, such as placement.name, are
 // omitted. Both lists are sorted.
 func (m *Module) RestartInputs(neighbors ...resource.Resource) (variables, secrets []string) {
-	return m.triggerInputs(neighbors, true)
+	return m.triggerInputs(neighbors, (*resource.Graph).Triggers)
 }
 
-// NamesSecretAsTrigger reports whether a file that uses the secret is listed in a restart_on or reload_on
-// of m. If not, the secret can restart a placement only through an implied dependency.
-func (m *Module) NamesSecretAsTrigger(secret string) bool {
-	all := slices.Concat(m.ResourceLists()...)
-	filled := m.fillSample(all)
-	for i := range all {
-		user := Module{Resources: all[i : i+1]}
-		isListed := func(r resource.Resource) bool { return slices.Contains(r.Triggers(), filled[i].Ref()) }
-		if slices.Contains(user.Secrets(), secret) && slices.ContainsFunc(filled, isListed) {
-			return true
-		}
-	}
-	return false
+// StoppingInputs is like RestartInputs, but leaves out the variables whose change only reloads a service.
+func (m *Module) StoppingInputs(neighbors ...resource.Resource) (variables []string) {
+	variables, _ = m.triggerInputs(neighbors, (*resource.Graph).RestartOn)
+	return variables
 }
 
 // NeighborInputs is like RestartInputs, but returns only what restarts a placement of the other module.
 func (m *Module) NeighborInputs(other *Module) (variables, secrets []string) {
-	return m.triggerInputs(other.SampleWorkloads(), false)
+	return m.triggerInputs(other.SampleWorkloads(), nil)
 }
 
 // triggerInputs returns the variables and secrets of the resources of m whose change disrupts one of the
-// given workloads or, if includesOwn is set, m itself.
-func (m *Module) triggerInputs(neighbors []resource.Resource, includesOwn bool) (variables, secrets []string) {
+// given workloads or m itself. ownTriggers returns what disrupts a resource of m. If it is nil, only the
+// given workloads count.
+func (m *Module) triggerInputs(
+	neighbors []resource.Resource, ownTriggers func(*resource.Graph, resource.Ref) []resource.Ref,
+) (variables, secrets []string) {
 	var restarting []resource.Resource
 	for _, list := range m.ResourceLists() {
 		filled := m.fillSample(list)
@@ -53,8 +47,8 @@ func (m *Module) triggerInputs(neighbors []resource.Resource, includesOwn bool) 
 		for i := range filled {
 			r := &filled[i]
 			isDisruptive := r.IsWorkload() || r.Disk != nil || r.Network != nil
-			if includesOwn && isDisruptive {
-				for _, ref := range append(graph.Triggers(r.Ref()), r.Ref()) {
+			if ownTriggers != nil && isDisruptive {
+				for _, ref := range append(ownTriggers(graph, r.Ref()), r.Ref()) {
 					disruptive[ref] = true
 				}
 			}

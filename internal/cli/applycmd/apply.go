@@ -203,7 +203,7 @@ func applyManifests(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, set *mani
 		}
 		a.WarnIfPlanningStopped(ctx, f)
 	}
-	return a.PrintResultAndWait(ctx, result, applyIsRolledOut(a, f, result), func(w io.Writer) {
+	return a.PrintResultAndWait(ctx, result, applyIsRolledOut(a, f, result, len(set.Configuration.Nodes) > 0), func(w io.Writer) {
 		a.PrintNotes(result.Notes)
 		fmt.Fprintln(w, summarizeChanges(result.Changes, "added", "changed", "removed"))
 	})
@@ -220,9 +220,12 @@ func confirmApply(a *cmdutil.App, c *cobra.Command, change cmdutil.Change, dryRu
 }
 
 // applyIsRolledOut returns the condition for --wait: every applied module is rolled out, and every
-// pruned module is removed.
-func applyIsRolledOut(a *cmdutil.App, f cmdutil.Fleet, result api.ApplyResult) cmdutil.Condition {
+// pruned module is removed. If hasNodes is set, the labels of nodes are rolled out too.
+func applyIsRolledOut(a *cmdutil.App, f cmdutil.Fleet, result api.ApplyResult, hasNodes bool) cmdutil.Condition {
 	conditions := []cmdutil.Condition{rolloutcmd.WaitForModules(a, f, result.Versions)}
+	if hasNodes {
+		conditions = append(conditions, rolloutcmd.WaitForInputs(a, f, []string{module.LabelPrefix}))
+	}
 	for _, change := range result.Changes {
 		if change.Kind == api.ObjectModule && change.Change == api.ObjectRemoved {
 			conditions = append(conditions, modulecmd.ModuleIsRemoved(f, change.Name))

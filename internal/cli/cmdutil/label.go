@@ -74,6 +74,8 @@ type Labeler[T any] struct {
 	Find     Finder
 	Label    func(f Fleet, ctx context.Context, c api.BulkLabelChange) ([]T, error)
 	Describe func(T) string
+	// Wait returns the condition that the change has taken effect. It is nil if the command has no --wait.
+	Wait func(f Fleet, c api.BulkLabelChange) Condition
 }
 
 // NewCommand makes c a label command. Several objects are labeled in one
@@ -101,7 +103,10 @@ func (l Labeler[T]) NewCommand(a *App, c *cobra.Command) *cobra.Command {
 				return err
 			}
 		}
-		return nil
+		if !a.Flags.Wait {
+			return nil
+		}
+		return a.WaitUntil(c.Context(), l.Wait(f, change))
 	})
 	return c
 }

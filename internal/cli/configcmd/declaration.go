@@ -8,16 +8,17 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"maps"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/rolloutcmd"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
@@ -127,11 +128,11 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 			if err != nil {
 				return document.Locate(err)
 			}
-			isApplied := ownDeclarationIsApplied
-			if !maps.Equal(was.Declaration.Values, d.Values) {
-				isApplied = valuesAreApplied
+			conditions := []cmdutil.Condition{ownDeclarationIsApplied(f, n, updated.Generation)}
+			if len(was.Declaration.Values)+len(d.Values) > 0 {
+				conditions = append(conditions, rolloutcmd.WaitForInputs(a, f, []string{module.ValuePrefix}, n.ID))
 			}
-			return a.PrintResultAndWait(c.Context(), updated, isApplied(f, n, updated.Generation), func(w io.Writer) {
+			return a.PrintResultAndWait(c.Context(), updated, cmdutil.WaitForAll(conditions), func(w io.Writer) {
 				defer WarnHeld(a, n) // a node whose registration is pending or disabled receives no changes
 				if len(changes) == 0 && cmdutil.OrZero(updated.Own).Generation == was.Generation {
 					fmt.Fprintf(w, "%s unchanged\n", display.Clean(n.Name()))

@@ -26,13 +26,14 @@ func Rollout(a *cmdutil.App) *cobra.Command {
 	named := func(c *cobra.Command) *cobra.Command { return find.FirstArgument(a, find.Rollout, c) }
 	c := cmdutil.Group("rollout", "Follow, pause and undo changes as they spread through the fleet",
 		`A rollout takes one change through the fleet: first to a canary, then in batches, each
-verified before the next. A new module version starts one, and so does a changed secret
-that restarts a module, "muster machine reboot" or "muster machine patch". A failed version
-is rolled back, unless the module holds data. Any other rollout that fails halts. Adding a
-corrected version always replaces an unfinished rollout.
+verified before the next. A new module version starts one, and so does a changed secret,
+label, value or list of members that a module uses, "muster machine reboot" or "muster
+machine patch". A failed version, label or value is rolled back, unless the module holds
+data. Any other rollout that fails halts. A correction replaces the rollout that it corrects.
 
 ROLLOUT is a rollout's ID, a prefix of it, the short ID that "muster rollout ls" shows, or
-a module's name for its latest rollout.`,
+a module's name. The name selects the module's rollout that is halted or paused, or else
+one that is unfinished, or else the latest.`,
 		find.FirstArgument(a, find.Module, rolloutLs(a)), rolloutPlan(a), budgetCmd(a),
 		named(rolloutStatus(a)), named(rolloutPause(a)), named(rolloutResume(a)), named(rolloutUndo(a)))
 	return a.Complete(c, completeRollouts, "ROLLOUT")
@@ -162,6 +163,9 @@ func waitForRef(ctx context.Context, a *cmdutil.App, f api.Fleet, ref string) (c
 		if err != nil {
 			return "", err
 		}
+		if d.Kind == api.RolloutInputs {
+			return checkInputRollout(ctx, a, f, d.Rollout)
+		}
 		return "", checkNotRolledBack(ctx, a, f, ref, d.Rollout)
 	}, nil
 }
@@ -236,7 +240,7 @@ paused.`,
 			}
 			return a.PrintResult(r, func(w io.Writer) {
 				printRolloutResult(a, w, r)
-				fmt.Fprintf(a.Stderr, "to continue: muster rollout resume %s\n", display.Clean(rolloutRef(r)))
+				fmt.Fprintf(a.Stderr, "to continue: muster rollout resume %s\n", display.Clean(r.Ref()))
 			})
 		}),
 	}
@@ -255,7 +259,8 @@ func rolloutResume(a *cmdutil.App) *cobra.Command {
 		Short: "Continue a paused, halted or stalled rollout",
 		Long: `Continue a paused, halted or stalled rollout, and restart its deadlines. It halts
 again if the failure persists. For a completed rollout, try again on the nodes that
-got its version later and reverted it.
+got its version later and reverted it. For a completed rollback of a secret, label,
+value or list, try the new one again.
 
 --confirm gives up the services that a halted reboot or patch has named, on
 that node only. The reason of the halt has the code.
@@ -304,7 +309,11 @@ impact and asks first. To end either override, pause the rollout and resume it.`
 			if err != nil {
 				return err
 			}
-			return a.PrintResultAndWait(c.Context(), &r, WaitForRollout(a, f, &r), func(w io.Writer) { printRolloutResult(a, w, r) })
+			done := WaitForRollout(a, f, &r)
+			if r.State == api.RolloutCompleted && r.WithholdsInputs() { // another rollout tries them again
+				done = WaitForInputs(a, f, r.Inputs)
+			}
+			return a.PrintResultAndWait(c.Context(), &r, done, func(w io.Writer) { printRolloutResult(a, w, r) })
 		}),
 	}
 	c.Flags().BoolVar(&req.Force, "force", false, "ignore the disruption budget, the batch size and failures")
@@ -325,8 +334,10 @@ budget. Data is not restored, so check that the old version can read what the ne
 wrote. The command asks first if the old version would end most placements or abandon
 data, for example because it has fewer replicas.
 
-To return to any other version, use "muster module use". To undo a changed
-secret, set its previous value again.
+To return to any other version, use "muster module use".
+
+Undoing the rollout of a secret, label, value or list gives the placements the earlier
+one. The new one stays set, and "muster status" shows that it is not in effect.
 
 Undoing an image upgrade reboots the upgraded nodes into their previous images. Undoing
 a plain reboot or a patch cancels the turns that have not begun. Updates stay installed.`,
@@ -355,6 +366,9 @@ a plain reboot or a patch cancels the turns that have not begun. Updates stay in
 			if r.Kind == api.RolloutModule {
 				restored = WaitForModules(a, f, map[string]int64{r.Module: r.From.Version})
 			}
+			if r.Kind == api.RolloutInputs {
+				restored = waitForInputRollback(a, f, r)
+			}
 			return a.PrintResultAndWait(c.Context(), r, restored, func(w io.Writer) {
 				fmt.Fprintf(w, "the %s is being undone\n", display.Clean(r.Title()))
 				if r.Kind == api.RolloutModule {
@@ -381,7 +395,7 @@ func PrintRolloutHint(a *cmdutil.App, ref string) {
 func completeRollouts(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
 	all, err := api.All(ctx, f.Rollouts, api.RolloutFilter{})
 	return cmdutil.Candidates(all, func(r api.Rollout) (string, string) {
-		return rolloutRef(r), explain.RolloutChange(r) + ", " + string(r.State)
+		return r.Ref(), explain.RolloutChange(r) + ", " + string(r.State)
 	}), err
 }
 

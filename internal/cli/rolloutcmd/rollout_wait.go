@@ -67,6 +67,9 @@ func desiredVersion(modules []api.ModuleVersion, name string) int64 {
 func WaitForRollout(a *cmdutil.App, f api.Fleet, r *api.Rollout) cmdutil.Condition {
 	return func(ctx context.Context) (string, error) {
 		d, err := f.Rollout(ctx, r.ID)
+		if r.Automatic && api.IsCode(err, api.CodeNotFound) { // it has ended, and left the history
+			return "", nil
+		}
 		if err != nil {
 			return "", err
 		}
@@ -106,7 +109,7 @@ func checkReplacedVersion(ctx context.Context, a *cmdutil.App, f api.Fleet, name
 // checkModule returns what the rollout of a module's desired version is waiting for, or "" if the rollout
 // has succeeded. It sets started[name] once the version has a rollout.
 func checkModule(ctx context.Context, a *cmdutil.App, f api.Fleet, name string, version int64, started map[string]bool) (pending string, err error) {
-	d, err := f.Rollout(ctx, name)
+	d, err := findVersionRollout(ctx, f, name)
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
 		return "", err
 	}
@@ -146,7 +149,7 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 	case isAboutToHalt(d):
 		return fmt.Sprintf("the %s to halt", d.Title()), nil
 	case len(d.Refused) > 0:
-		return "", refusalError(d.Refused[0], "muster rollout status "+rolloutRef(d.Rollout))
+		return "", refusalError(d.Refused[0], "muster rollout status "+d.Ref())
 	case d.State == api.RolloutPaused:
 		return fmt.Sprintf("the %s to be resumed: %s", d.Title(), d.Reason), nil
 	case !d.State.Ended():
@@ -156,7 +159,7 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 		pending = fmt.Sprintf("the %s: %s", d.Title(), display.RolloutProgress(d.Rollout))
 		if steps := currentSteps(d); len(steps) > 0 {
 			pending += "; " + api.JoinNames(steps)
-		} else if d.Kind == api.RolloutModule && len(d.Waits) > 0 {
+		} else if d.Module != "" && len(d.Waits) > 0 {
 			pending += "; " + d.Waits[0].Text // nothing is being updated, so say what prevents that
 		}
 		// While no node is being rebooted, the progress can stand still for days, for example outside a
@@ -326,16 +329,17 @@ func rolloutFailure(r api.Rollout) error {
 	if r.Reason != "" && r.State != api.RolloutSuperseded {
 		text += ": " + r.Reason
 	}
-	ref := rolloutRef(r)
-	changesOnlySecrets := r.From.Version == r.To.Version && !r.From.Equal(r.To)
+	ref := r.Ref()
 	hint := "muster rollout status " + ref + " shows what it is waiting for" + work.RolloutExit(&r).Suffix()
 	switch {
 	case r.State == api.RolloutRolledBack && r.Kind == api.RolloutModule:
 		hint = fmt.Sprintf("the rollback restores version %d; see muster rollout ls %s", r.From.Version, r.Module)
+	case r.State == api.RolloutRolledBack && r.Kind == api.RolloutInputs:
+		hint = "the placements return to the earlier value; see muster rollout ls " + r.Module
 	case r.State.Ended():
 		hint = "muster rollout ls " + cmp.Or(r.Module, "--all")
-	case r.State == api.RolloutHalted && changesOnlySecrets:
-		hint = "set a working value with muster secret set, or retry with muster rollout resume " + ref
+	case r.State == api.RolloutHalted && r.Kind == api.RolloutInputs:
+		hint = work.HaltAdvice(&r)
 	case r.State == api.RolloutHalted && r.Kind == api.RolloutModule:
 		hint = "add a corrected version, retry with muster rollout resume " + ref + ", or roll back with muster rollout undo " + ref
 	case r.State == api.RolloutHalted:
@@ -343,10 +347,6 @@ func rolloutFailure(r api.Rollout) error {
 	}
 	return cmdutil.WithHint(fmt.Errorf("the %s %s", r.Title(), text), hint)
 }
-
-// rolloutRef returns the shortest command-line argument that names r while r is active: the name of its
-// module, or else its ID.
-func rolloutRef(r api.Rollout) string { return cmp.Or(r.Module, r.ID) }
 
 // checkCompletedReboot warns about the nodes and packages that a completed reboot rollout left out.
 // It returns an error if the rollout verified no node, or if a patch could not reach some of its nodes.

@@ -12,6 +12,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/rolloutcmd"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 )
@@ -31,8 +32,8 @@ func secretSet(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Create or update a secret",
-		Long: `Create or update a secret. If the new value restarts a module's placements, a rollout
-updates them within the disruption budget. All other uses receive it at once.
+		Long: `Create or update a secret. A rollout takes the new value to each module that uses it. Nodes'
+own resources receive it at once, and so do the members of a cluster that it does not restart.
 --dry-run shows what a new value would restart, and reads no value.
 
 The value is prompted for, or read from standard input or a file. It is never passed as
@@ -40,8 +41,8 @@ an argument, which other users could see. It must be text of at most 64 KiB. A s
 line has its line ending removed; multi-line values are stored unchanged. NAME may
 contain lowercase letters, digits and underscores.`,
 		Example: `  muster secret set smtp_password
-  muster secret set tls_key --file key.pem`,
-		Annotations: trait.Set(trait.Disruptive),
+  muster secret set tls_key --file key.pem --wait`,
+		Annotations: trait.Set(trait.Disruptive | trait.Async),
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) > 1 {
 				args = []string{args[0], "…"} // The extra argument may be the secret, so keep it out of the error.
@@ -73,11 +74,12 @@ contain lowercase letters, digits and underscores.`,
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(s, func(w io.Writer) {
+			isRolledOut := rolloutcmd.WaitForInputs(a, f, []string{resource.SecretPrefix + s.Name})
+			return a.PrintResultAndWait(c.Context(), s, isRolledOut, func(w io.Writer) {
 				fmt.Fprintf(w, "secret %s set to version %d, used by %s; refer to it in templates as {{ %s%[1]s }}\n",
 					display.Clean(s.Name), s.Version, api.Count(len(s.Nodes), "node"), resource.SecretPrefix)
 				if len(s.Modules) > 0 && s.Version > 1 {
-					fmt.Fprintf(w, "placements that it restarts keep the previous value until their rollout reaches them (%s): muster rollout ls\n",
+					fmt.Fprintf(w, "placements keep the previous value until their rollout reaches them (%s): muster rollout ls\n",
 						display.Clean(strings.Join(s.Modules, ", ")))
 				}
 				if s.Exposed != nil && !s.Exposed.Changed {

@@ -171,10 +171,11 @@ func moduleTab(build func(r *request, p *page, v api.ModuleVersion) error) pageF
 // findRolledBack returns the rollout of a module's latest change, if that change was rolled back and
 // nobody has acknowledged the rollback. Otherwise it returns nil.
 func findRolledBack(r *request, name string) (*api.Rollout, error) {
-	latest, err := r.api.Rollouts(r.ctx, api.RolloutFilter{Module: name, Paging: api.Paging{Limit: 2}})
+	latest, err := r.api.Rollouts(r.ctx, api.RolloutFilter{Module: name})
 	if err != nil {
 		return nil, err
 	}
+	latest.Items = slices.DeleteFunc(latest.Items, func(o api.Rollout) bool { return o.Kind != api.RolloutModule })
 	// A rollback is a rollout too, so the failed change is either the newest rollout or the one that
 	// the newest rolls back.
 	for i, o := range latest.Items {

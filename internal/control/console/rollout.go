@@ -33,7 +33,7 @@ func rolloutLink(o api.Rollout) value { return link(rolloutName(o), href("/rollo
 
 // rolloutName names a rollout by what it changes, as in "web: version 1 to 2".
 func rolloutName(o api.Rollout) string {
-	if o.Kind == api.RolloutModule {
+	if o.Module != "" {
 		return o.Module + ": " + explain.RolloutChange(o)
 	}
 	if o.Patch != nil {
@@ -88,13 +88,14 @@ func rolloutButton(r *request, o api.Rollout, e api.Event) button {
 // rolloutBlocker returns why event e cannot change the rollout, or "" if it can.
 func rolloutBlocker(o api.Rollout, e api.Event) string {
 	next, allowed := lifecycle.ApplyRollout(o.State, e)
-	hasEarlierVersion := o.From.Version != 0 && o.From.Version != o.To.Version
 	switch {
 	case o.ID == "":
 		return "The rollout has not started."
 	case !allowed || next == o.State:
 		return sentence("the rollout is " + strings.ReplaceAll(string(o.State), "_", " "))
-	case e == lifecycle.UndoRollout && o.Kind == api.RolloutModule && !hasEarlierVersion:
+	case o.Revokes && e != lifecycle.ResumeRollout:
+		return "The rollout takes access away."
+	case e == lifecycle.UndoRollout && o.Module != "" && !o.CanBeUndone():
 		return "There is no earlier version to return to."
 	}
 	return ""
@@ -118,7 +119,7 @@ func rolloutsPage(r *request) (*page, error) {
 	t := rolloutTable(rollouts.Items, r.emptyUnlessFiltered(empty{
 		Title:   "No rollouts yet",
 		Buttons: []button{linkButton("Go to modules", "/modules")},
-		Text: "A new module version, a changed secret, a reboot or a patch starts a rollout. " +
+		Text: "A new module version, a changed secret, label or value, a reboot or a patch starts a rollout. " +
 			"It changes a canary first, and then one batch at a time.",
 	}, "active"))
 	return p.add(newCard("", addRolloutMenus(r, t, rollouts.Items).paginate(r, rollouts.Next))), nil
@@ -163,7 +164,8 @@ func rolloutPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	isLatest := len(recent.Items) > 0 && recent.Items[0].ID == o.ID
+	i := slices.IndexFunc(recent.Items, func(other api.Rollout) bool { return other.Kind == o.Kind })
+	isLatest := i >= 0 && recent.Items[i].ID == o.ID
 	undo := rolloutButton(r, o, lifecycle.UndoRollout).
 		disabledIf(o.Kind == api.RolloutModule && !isLatest, "Only a module's latest rollout can be undone.")
 	p.Buttons = append(p.Buttons, undo)
@@ -449,6 +451,9 @@ var rolloutActions = []*action{{
 				"and another rollout restores it within the disruption budget. "+
 				"Data is not restored, so check that it can read what version %d wrote.",
 				o.From.Version, o.To.Version)
+		case o.Kind == api.RolloutInputs:
+			d.Text = "Another rollout gives the placements their earlier " + api.DescribeInputs(o.Inputs) +
+				". The new one stays set, but is not in effect."
 		case o.Patch != nil && o.Image.Name == "":
 			d.Text = "Turns that have not begun are canceled. Updates stay installed."
 		case o.Image.Name != "":

@@ -351,10 +351,10 @@ func (op Operations) Blueprint(ctx context.Context, ref string) (api.BlueprintDe
 	}
 	for i := range b.Nodes {
 		n := &b.Nodes[i]
-		n.Variables = HideValues(n.Variables)
+		n.Variables = hideValues(n.Variables)
 		n.Placements = slices.Clone(n.Placements)
 		for k := range n.Placements {
-			n.Placements[k].Inputs = HideValues(n.Placements[k].Inputs)
+			HidePlacementValues(&n.Placements[k])
 		}
 	}
 	return d, nil
@@ -485,9 +485,9 @@ func (op Operations) PruneBlueprints(ctx context.Context, p api.BlueprintPrune) 
 	return pruned, err
 }
 
-// HideValues returns a copy of a node's template variables in which the values that were declared
+// hideValues returns a copy of a node's template variables in which the values that were declared
 // directly on the node are replaced by a placeholder, because modules may use those values in secrets.
-func HideValues(variables map[string]string) map[string]string {
+func hideValues(variables map[string]string) map[string]string {
 	variables = maps.Clone(variables)
 	for name, v := range variables {
 		if v != "" && strings.HasPrefix(name, module.ValuePrefix) {
@@ -495,4 +495,14 @@ func HideValues(variables map[string]string) map[string]string {
 		}
 	}
 	return variables
+}
+
+// HidePlacementValues hides the template values in p, without modifying what p shares with its blueprint.
+func HidePlacementValues(p *api.BlueprintPlacement) {
+	p.Inputs, p.Changes = hideValues(p.Inputs), slices.Clone(p.Changes)
+	for i := range p.Changes {
+		if c := &p.Changes[i]; strings.HasPrefix(c.Name, module.ValuePrefix) {
+			c.From, c.To = resource.Hidden, resource.Hidden
+		}
+	}
 }

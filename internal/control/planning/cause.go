@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/secrets"
@@ -26,22 +28,41 @@ func findRolloutCause(from db.Querier, id string) (api.Cause, error) {
 	return c, err
 }
 
-// findStartCause returns who caused a new rollout and why. Depending on the rollout, the cause is a
-// rollback, the current request, a changed secret, or the choice of a module version.
-func findStartCause(t *store.Tx, r api.Rollout) (api.Cause, error) {
+// findStartCause returns who caused the new rollout r of blueprint b, and why. Depending on the rollout, the cause is a
+// rollback, the current request, a changed input, or the choice of a module version.
+func findStartCause(t *store.Tx, r api.Rollout, b *api.Blueprint) (api.Cause, error) {
 	switch {
 	case r.RollbackOf != "":
 		return findRollbackCause(t, r.RollbackOf)
 	case r.Kind == api.RolloutReboot:
 		return t.Cause, nil
-	case r.From.Version == r.To.Version: // the module is unchanged, so look for a secret that has changed
-		for _, name := range slices.Sorted(maps.Keys(r.To.Secrets)) {
-			if r.To.Secrets[name] != r.From.Secrets[name] {
-				return db.FindCause(t, "secret/"+name, secrets.ActionSetSecret, "")
-			}
-		}
+	case r.Automatic:
+		return api.Cause{}, nil
+	case r.Kind == api.RolloutInputs:
+		return findInputCause(t, r, b)
 	}
 	return db.FindCause(t, "module/"+r.Module, actionSetDesiredModule, "")
+}
+
+// findInputCause returns who set the first secret, value or label that rollout r of blueprint b changes, and why.
+func findInputCause(t *store.Tx, r api.Rollout, b *api.Blueprint) (api.Cause, error) {
+	name := r.Inputs[0]
+	if secret, isSecret := strings.CutPrefix(name, resource.SecretPrefix); isSecret {
+		return db.FindCause(t, "secret/"+secret, secrets.ActionSetSecret, "")
+	}
+	action := store.ActionDeclare
+	if strings.HasPrefix(name, module.LabelPrefix) {
+		action = store.ActionLabel
+	}
+	isChanged := func(p api.BlueprintPlacement) bool {
+		return slices.ContainsFunc(p.Changes, func(c api.InputChange) bool { return c.Rollout == r.ID && c.Name == name })
+	}
+	for i := range b.Nodes {
+		if slices.ContainsFunc(b.Nodes[i].Placements, isChanged) {
+			return db.FindCause(t, store.NodeSubject(b.Nodes[i].ID), action, "")
+		}
+	}
+	return api.Cause{}, nil
 }
 
 // findRollbackCause returns who undid the rollout with the given ID, and why.

@@ -245,6 +245,10 @@ func assumeUndo(ctx context.Context, t *store.Tx, r api.Rollout) error {
 	if !api.IsDryRun(ctx) {
 		return nil
 	}
+	if r.Kind == api.RolloutInputs {
+		core.Assume(ctx, planner.WhatIf{Undo: r.ID})
+		return nil
+	}
 	if r.Kind == api.RolloutModule {
 		v := api.ModuleVersion{Name: r.Module, Version: r.From.Version}
 		if err := loadModuleDocument(t, &v); err != nil {

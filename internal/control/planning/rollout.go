@@ -30,11 +30,9 @@ ORDER BY seq DESC LIMIT $1`)
 	addRolloutQuery  = db.Define("rollouts/add", `
 INSERT INTO rollouts (rollout_id, active, document, summary, module, seq, node_id) VALUES ($1, $2, $3, $4, $5, $6, $7)
 ON CONFLICT (rollout_id) DO UPDATE SET active = $2, document = $3, summary = $4, seq = $6`)
-	updateRolloutQuery = db.Define("rollouts/update", `UPDATE rollouts SET active = $2, document = $3, summary = $4 WHERE rollout_id = $1`)
-	oldRolloutsQuery   = db.Define("rollouts/old", `
-SELECT rollout_id FROM rollouts
-WHERE module = $1 AND seq <= (SELECT seq FROM rollouts WHERE module = $1 ORDER BY seq DESC LIMIT 1 OFFSET $2)`)
-	dropRolloutQuery = db.Define("rollouts/drop", `DELETE FROM rollouts WHERE rollout_id = $1`)
+	updateRolloutQuery    = db.Define("rollouts/update", `UPDATE rollouts SET active = $2, document = $3, summary = $4 WHERE rollout_id = $1`)
+	rolloutSummariesQuery = db.Define("rollouts/summaries", `SELECT summary FROM rollouts WHERE module = $1 ORDER BY seq DESC`)
+	dropRolloutQuery      = db.Define("rollouts/drop", `DELETE FROM rollouts WHERE rollout_id = $1`)
 )
 
 // Audit actions for rollouts, besides those of actionRollout.
@@ -108,12 +106,15 @@ func encodeRollout(r api.Rollout) (document, summary string, err error) {
 
 // addRollout stores and audits a rollout that is new in blueprint b. The rollout may already have ended.
 func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
+	if leavesHistory(r) {
+		return nil
+	}
 	document, summary, err := encodeRollout(r)
 	if err != nil {
 		return err
 	}
 	// Attribute the audit entry to whoever caused the rollout, who may not be the transaction's caller.
-	cause, err := findStartCause(t, r)
+	cause, err := findStartCause(t, r, b)
 	if err != nil {
 		return err
 	}
@@ -130,7 +131,7 @@ func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
 	if _, err := t.Exec(addRolloutQuery, r.ID, !r.State.Ended(), document, summary, r.Module, seq, firstNode); err != nil {
 		return err
 	}
-	if err := pruneRollouts(t, r.Module, b); err != nil {
+	if err := pruneRollouts(t, r, b); err != nil {
 		return err
 	}
 	// Treat r as a change from an empty rollout in progress, so that any steps it already has are carried
@@ -138,19 +139,26 @@ func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
 	return applyRolloutChange(t, api.Rollout{State: api.RolloutProgressing}, r, b)
 }
 
-// pruneRollouts deletes all but the newest store.MaxRolloutHistory rollouts of a module. If the module's name
-// is "", it prunes the reboot rollouts. Rollouts that are still in the blueprint b stay, because they are
-// active or can still be undone.
-func pruneRollouts(t *store.Tx, module string, b *api.Blueprint) error {
-	old, err := db.Select[string](t, oldRolloutsQuery, module, int64(store.MaxRolloutHistory))
+// leavesHistory reports whether r is an automatic rollout that has ended without an operator's doing.
+func leavesHistory(r api.Rollout) bool {
+	isRoutine := r.Automatic && r.RollbackOf == ""
+	return isRoutine && (r.State == api.RolloutCompleted || r.State == api.RolloutSuperseded)
+}
+
+// pruneRollouts deletes all but the newest store.MaxRolloutHistory rollouts that have the kind and the module
+// of the new rollout r. Rollouts that are still in the blueprint b stay, because they are active or can still
+// be undone.
+func pruneRollouts(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
+	all, err := findRollouts(t, rolloutSummariesQuery, r.Module)
 	if err != nil {
 		return err
 	}
-	for _, id := range old {
-		if indexOfRollout(b.Rollouts, id) >= 0 {
+	all = slices.DeleteFunc(all, func(other api.Rollout) bool { return other.Kind != r.Kind })
+	for _, old := range all[min(len(all), store.MaxRolloutHistory):] {
+		if indexOfRollout(b.Rollouts, old.ID) >= 0 {
 			continue
 		}
-		if _, err := t.Exec(dropRolloutQuery, id); err != nil {
+		if _, err := t.Exec(dropRolloutQuery, old.ID); err != nil {
 			return err
 		}
 	}
@@ -160,6 +168,10 @@ func pruneRollouts(t *store.Tx, module string, b *api.Blueprint) error {
 // updateRollout stores the changed rollout r, and carries out the change with applyRolloutChange. The
 // argument old is the same rollout in the previous target blueprint, and b is the new target blueprint.
 func updateRollout(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error {
+	if leavesHistory(r) {
+		_, err := t.Exec(dropRolloutQuery, r.ID)
+		return err
+	}
 	document, summary, err := encodeRollout(r)
 	if err != nil {
 		return err
@@ -211,6 +223,9 @@ func auditRollout(t *store.Tx, action string, r api.Rollout, reason string) (seq
 	d := db.Detail{"kind": r.Kind}
 	if r.Kind == api.RolloutModule {
 		d["module"], d["from"], d["to"] = r.Module, r.From.Version, r.To.Version
+	}
+	if len(r.Inputs) > 0 {
+		d["module"], d["inputs"] = r.Module, r.Inputs
 	}
 	if r.Kind == api.RolloutReboot {
 		d["nodes"], d["image"] = r.Total, r.Image.Name
@@ -312,7 +327,16 @@ func findRollout(from db.Querier, ref string) (api.Rollout, error) {
 	return all[0], nil
 }
 
-// matchRollouts returns the rollout with the ID ref, or else the latest rollout of the module named ref, or
+// resolveModule returns the ID of the rollout of inputs that ref stands for in blueprint b, if ref is the name of a
+// module and stands for one; see planner.ChooseRollout. Otherwise it returns ref.
+func resolveModule(b *api.Blueprint, ref string) string {
+	if r := planner.ChooseRollout(b, ref); r != nil && r.Kind == api.RolloutInputs {
+		return r.ID
+	}
+	return ref
+}
+
+// matchRollouts returns the rollout with the ID ref, or else the latest rollout of a version of the module named ref, or
 // else the recent rollouts whose ID starts with ref or whose short ID is ref.
 func matchRollouts(from db.Querier, ref string) ([]api.Rollout, error) {
 	all, err := findRollouts(from, rolloutByIDQuery, ref)
@@ -322,16 +346,37 @@ func matchRollouts(from db.Querier, ref string) ([]api.Rollout, error) {
 	if len(all) > 0 || ref == "" {
 		return all, nil
 	}
-	if all, err = findRollouts(from, rolloutsByModuleQuery, 1, ref, false); err != nil {
+	if all, err = findRollouts(from, rolloutSummariesQuery, ref); err != nil {
 		return nil, err
 	}
-	if len(all) > 0 || len(ref) < minRolloutPrefix {
-		return all, nil
+	if i := slices.IndexFunc(all, func(r api.Rollout) bool { return r.Kind == api.RolloutModule }); i >= 0 {
+		return findRollouts(from, rolloutByIDQuery, all[i].ID)
+	}
+	if len(ref) < minRolloutPrefix {
+		return nil, nil
 	}
 	if all, err = findRollouts(from, listRolloutsQuery, api.MaxPageSize); err != nil {
 		return nil, err
 	}
 	return slices.DeleteFunc(all, func(r api.Rollout) bool { return !api.MatchesID(r.ID, ref) }), nil
+}
+
+func (op Operations) Rollouts(ctx context.Context, f api.RolloutFilter) (page api.Page[api.Rollout], err error) {
+	if f.Inputs == "" {
+		return op.Service.Rollouts(ctx, f)
+	}
+	in, _, err := op.ReadInput(ctx, false)
+	if err != nil {
+		return page, err
+	}
+	page.Items = append([]api.Rollout{}, planner.RolloutsOfInputs(in, f)...)
+	// The rollouts would be hidden from such a caller, who would conclude that the inputs are in effect.
+	isPending := func(r api.Rollout) bool { return r.State != api.RolloutCompleted || r.WithholdsInputs() }
+	if op.by.Selector != "" && slices.ContainsFunc(page.Items, isPending) {
+		return api.Page[api.Rollout]{}, api.Problemf(api.CodeForbidden, "the change is stored but not in effect yet, and an operator "+
+			"with a selector cannot follow the rollouts of modules; check the result with muster module placements")
+	}
+	return page, nil
 }
 
 // Rollouts returns one page of rollouts.
@@ -356,7 +401,7 @@ func (s *Service) describeStarted(ctx context.Context, ref string) (d api.Rollou
 	}
 	// A module that was removed and added again can get its placements back without a rollout. A stored
 	// rollout is then from before the removal, so the module's current state is described instead.
-	if isMissing || r.Module == ref {
+	if isMissing || r.Kind == api.RolloutModule && r.Module == ref {
 		if d, found := planner.DescribeUnrecorded(in, ref); found {
 			return d, nil
 		}
@@ -373,9 +418,13 @@ func (s *Service) describeStarted(ctx context.Context, ref string) (d api.Rollou
 	return d, err
 }
 
-// LoadRollout returns a rollout by ID, or a module's latest rollout by the module's name.
+// LoadRollout returns a rollout by ID, or by the name of its module; see planner.ChooseRollout.
 func (s *Service) LoadRollout(ctx context.Context, ref string) (api.Rollout, error) {
-	return db.Load(ctx, s.Read, "reading a rollout", func(r *db.ReadTx) (api.Rollout, error) {
-		return findRollout(r, ref)
+	return db.Load(ctx, s.Snapshot, "reading a rollout", func(r *db.ReadTx) (api.Rollout, error) {
+		_, target, err := s.FindTargetBlueprint(r)
+		if err != nil {
+			return api.Rollout{}, err
+		}
+		return findRollout(r, resolveModule(target, ref))
 	})
 }

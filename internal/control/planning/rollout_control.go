@@ -2,6 +2,7 @@ package planning
 
 import (
 	"context"
+	"maps"
 	"reflect"
 	"slices"
 	"time"
@@ -71,7 +72,7 @@ func (s *Service) editRollouts(t *store.Tx, confirm []string, edit func(*store.T
 // fleet status stops reporting the rollback. SSH keys and other access that the failed version took away
 // stay revoked.
 func acknowledgeRollback(b *api.Blueprint, v api.ModuleVersion, by api.Caller) {
-	i := slices.IndexFunc(b.Rollouts, func(r api.Rollout) bool { return r.Module == v.Name })
+	i := slices.IndexFunc(b.Rollouts, func(r api.Rollout) bool { return r.Kind == api.RolloutModule && r.Module == v.Name })
 	if i < 0 {
 		return
 	}
@@ -145,8 +146,7 @@ func (op Operations) UndoRollout(ctx context.Context, ref string, r api.RolloutR
 	return op.SaveUndo(ctx, op.Now(), op.by, ref, r)
 }
 
-// SaveUndo abandons a rollout. For a module, it makes the previous version the
-// desired one.
+// SaveUndo abandons a rollout. For a module's version, it makes the previous version the desired one.
 func (s *Service) SaveUndo(ctx context.Context, now time.Time, by api.Caller, ref string, req api.RolloutRequest) (api.Rollout, error) {
 	return s.transitionRollout(ctx, now, by, ref, rolloutTransition{
 		event: lifecycle.UndoRollout, verb: "undo", past: "undone", reason: req.Reason, confirm: req.Confirm,
@@ -178,7 +178,7 @@ func (s *Service) transitionRollout(
 		summary += ": " + c.reason
 	}
 	err = s.ChangeRollouts(ctx, now, by, c.confirm, func(t *store.Tx, b *api.Blueprint) (err error) {
-		if r, err = findRollout(t, ref); err != nil {
+		if r, err = findRollout(t, resolveModule(b, ref)); err != nil {
 			return err
 		}
 		i := indexOfRollout(b.Rollouts, r.ID)
@@ -206,12 +206,15 @@ func (s *Service) transitionRollout(
 		next, allowed := lifecycle.ApplyRollout(r.State, c.event)
 		resumesCompleted := c.event == lifecycle.ResumeRollout && !c.force && r.State == api.RolloutCompleted
 		switch {
-		case c.ignoreWindows && r.Kind == api.RolloutModule:
+		case c.ignoreWindows && r.Module != "":
 			return api.Invalid("ignore_windows", "the %s does not wait for maintenance windows; "+
 				"see what it waits for with muster rollout status", r.Title())
-		case resumesCompleted && inTarget && hasUnverified(b, r.Module):
-			// A new ResumedAt makes the planner retry the placements that were reverted. The rollout stays
-			// completed, so that another failure on one node cannot roll back all the others.
+		case r.Revokes && c.event != lifecycle.ResumeRollout:
+			return c.refuse(r, "it takes access away; to grant that again, set another value")
+		case resumesCompleted && inTarget && (hasUnverified(b, r.Module) || r.WithholdsInputs()):
+			// A new ResumedAt makes the planner retry the placements that were reverted, and the inputs that
+			// were rolled back. The rollout stays completed, so that another failure on one node cannot roll
+			// back all the others.
 			b.Rollouts[i].ResumedAt = t.Now
 			b.Reason = "the " + r.Title() + " was " + summary
 			r = b.Rollouts[i]
@@ -228,6 +231,10 @@ func (s *Service) transitionRollout(
 				"to return a package to an earlier version, declare that version")
 		case !inTarget && r.Kind == api.RolloutReboot:
 			return c.refuse(r, "a later reboot has started since; select an image with muster machine reboot --image")
+		case !inTarget && r.Kind == api.RolloutInputs:
+			return c.refuse(r, "a later change has followed it; set the earlier value again")
+		case c.event == lifecycle.UndoRollout && r.Kind == api.RolloutInputs && !r.CanBeUndone():
+			return c.refuse(r, "it already returns to the earlier value; try the new one again with muster rollout resume %s", r.ID)
 		case !inTarget:
 			return c.refuse(r, "only the latest rollout of a desired module can be changed; select a version with muster module use")
 		}
@@ -294,7 +301,7 @@ func (c rolloutTransition) checkUndo(t *store.Tx, r api.Rollout) error {
 	case r.From.Version == 0:
 		return c.refuse(r, "no earlier version was rolled out completely; "+
 			"add a corrected version, or remove the module with muster module rm %s", r.Module)
-	case r.From.Equal(r.To):
+	case r.From.Version == r.To.Version && maps.Equal(r.From.Secrets, r.To.Secrets):
 		return c.refuse(r, "it already returns to the last good version; select another with muster module use %s VERSION", r.Module)
 	case r.From.Version == r.To.Version:
 		return c.refuse(r, "only a secret changed; set the previous value again with muster secret set")

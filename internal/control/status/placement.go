@@ -103,12 +103,12 @@ func (op Operations) Placement(ctx context.Context, id string) (api.PlacementDet
 		d.Guest.Addresses = d.Health.Guest.Addresses
 	}
 	if d.Target != nil && !op.by.May(api.ActPlanChange) {
-		d.Target.Inputs = planning.HideValues(d.Target.Inputs)
+		planning.HidePlacementValues(d.Target)
 	}
 	if d.Target != nil && op.by.Selector != "" {
 		// The inputs include addresses of other nodes, which an operator who is limited to certain nodes
 		// must not see.
-		d.Target.Inputs = nil
+		d.Target.Inputs, d.Target.Changes = nil, nil
 	}
 	return d, nil
 }

@@ -1,6 +1,8 @@
 package store
 
 import (
+	"strings"
+
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
@@ -74,13 +76,16 @@ func PinnedSecrets(b *api.Blueprint) SecretVersionSet {
 	if b == nil {
 		return all
 	}
-	for i := range b.Rollouts {
-		all.add(b.Rollouts[i].From.Secrets)
-		all.add(b.Rollouts[i].To.Secrets)
-	}
 	for i := range b.Nodes {
 		for k := range b.Nodes[i].Placements {
-			all.add(b.Nodes[i].Placements[k].Secrets)
+			p := &b.Nodes[i].Placements[k]
+			all.add(p.Secrets)
+			for _, c := range p.Changes {
+				if name, isSecret := strings.CutPrefix(c.Name, resource.SecretPrefix); isSecret {
+					all.add(map[string]int64{name: api.SecretVersionOf(c.From)})
+					all.add(map[string]int64{name: api.SecretVersionOf(c.To)})
+				}
+			}
 		}
 	}
 	return all

@@ -21,7 +21,7 @@ func isExclusiveIn(b *api.Blueprint, p *api.BlueprintPlacement) bool {
 	var desired *module.Module
 	for i := range b.Rollouts {
 		switch r := &b.Rollouts[i]; {
-		case r.Module != p.Module:
+		case r.Module != p.Module || r.Kind != api.RolloutModule:
 		case r.State == api.RolloutRolledBack:
 			desired = findVersion(b, p.Module, r.From.Version)
 		default:
@@ -68,7 +68,9 @@ func limitOf(m *module.Module) (limit copyLimit, exclusive bool) {
 func exclusiveModules(b *api.Blueprint) map[string]copyLimit {
 	rollouts := map[string]*api.Rollout{}
 	for i := range b.Rollouts {
-		rollouts[b.Rollouts[i].Module] = &b.Rollouts[i]
+		if r := &b.Rollouts[i]; r.Kind == api.RolloutModule {
+			rollouts[r.Module] = r
+		}
 	}
 	limits := map[string]copyLimit{}
 	unlimited := map[string]bool{}

@@ -13,23 +13,46 @@ import (
 )
 
 // Members returns the placements that are declared as running, by module name. The key module.Fleet
-// holds those of all modules. Each list is in the order in which templates show it.
+// holds those of all modules. Each list is in the order in which templates show it. Use MembersKey to find
+// the list that a placement sees.
 func Members(nodes []api.BlueprintNode) map[string][]api.GroupMember {
 	members := map[string][]api.GroupMember{}
+	unlisted := map[string][]api.GroupMember{}
 	for i := range nodes {
 		n := &nodes[i]
 		for at := range n.Placements {
-			if p := &n.Placements[at]; p.Declared() {
-				m := memberOf(n, p)
+			p := &n.Placements[at]
+			if !p.Declared() {
+				continue
+			}
+			m := memberOf(n, p)
+			members[module.Fleet] = append(members[module.Fleet], m)
+			if p.Unlisted == "" {
 				members[p.Module] = append(members[p.Module], m)
-				members[module.Fleet] = append(members[module.Fleet], m)
+			} else {
+				unlisted[p.Module] = append(unlisted[p.Module], m)
 			}
 		}
+	}
+	for name, leaving := range unlisted {
+		members[module.Peers+" "+name] = slices.Concat(members[name], leaving)
 	}
 	for _, all := range members {
 		slices.SortFunc(all, compareMembers)
 	}
 	return members
+}
+
+// MembersKey returns the key, in a result of Members, of the named group as the placements of the module
+// reader see it. They alone see those of their peers that are about to stop.
+func MembersKey(members map[string][]api.GroupMember, group, reader string) string {
+	if group != module.Peers && group != reader {
+		return group
+	}
+	if key := module.Peers + " " + reader; members[key] != nil {
+		return key
+	}
+	return reader
 }
 
 func memberOf(n *api.BlueprintNode, p *api.BlueprintPlacement) api.GroupMember {
@@ -91,10 +114,6 @@ func InputKey(variable string) string {
 	return variable
 }
 
-// isGroupKey reports whether a key of api.BlueprintPlacement.Inputs names a group. Group names have
-// no dots, and the names of all other variables do.
-func isGroupKey(key string) bool { return !strings.Contains(key, ".") }
-
 // UsedGroups returns the lists of placements, such as a module's peers, that the templates of the given
 // nodes' placements use. It looks each list up by its digest in the maps in sources, and the result has the
 // same keys. It returns nil if no list is used.
@@ -103,15 +122,23 @@ func UsedGroups(nodes []api.BlueprintNode, sources ...map[string][]api.GroupMemb
 		if len(source) == 0 {
 			continue
 		}
+		keep := func(name, digest string) {
+			if members, found := source[digest]; found && api.IsListInput(name) {
+				if used == nil {
+					used = map[string][]api.GroupMember{}
+				}
+				used[digest] = members
+			}
+		}
 		for i := range nodes {
 			for at := range nodes[i].Placements {
-				for key, digest := range nodes[i].Placements[at].Inputs {
-					if members, found := source[digest]; found && isGroupKey(key) {
-						if used == nil {
-							used = map[string][]api.GroupMember{}
-						}
-						used[digest] = members
-					}
+				p := &nodes[i].Placements[at]
+				for name, digest := range p.Inputs {
+					keep(name, digest)
+				}
+				for _, c := range p.Changes {
+					keep(c.Name, c.From)
+					keep(c.Name, c.To)
 				}
 			}
 		}

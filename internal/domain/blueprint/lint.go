@@ -177,7 +177,7 @@ func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement,
 	}
 	// An input that lists other placements is stored as a digest, which b.Groups must resolve.
 	for name, digest := range p.Inputs {
-		if _, found := l.b.Groups[digest]; !found && isGroupKey(name) {
+		if _, found := l.b.Groups[digest]; !found && api.IsListInput(name) {
 			add("its list of %s is not in the blueprint", name)
 		}
 	}

@@ -56,7 +56,9 @@ func NewRenderer(b *api.Blueprint) *Renderer {
 		r.guests[b.Guests[i].ID] = &b.Guests[i]
 	}
 	for i := range b.Rollouts {
-		r.undone[b.Rollouts[i].Module] = b.Rollouts[i].Undone
+		if b.Rollouts[i].Kind == api.RolloutModule {
+			r.undone[b.Rollouts[i].Module] = b.Rollouts[i].Undone
+		}
 	}
 	for i := range b.Nodes {
 		r.nodes[b.Nodes[i].ID] = &b.Nodes[i]
@@ -370,8 +372,7 @@ func (r *Renderer) templateValues(n *api.BlueprintNode, p *api.BlueprintPlacemen
 		if group, field, isList := module.SplitListName(name); isList {
 			return r.memberList(p, group, field), true
 		}
-		// For variables whose change restarts the placement, p.Inputs holds the value to use. The planner
-		// updates that value only when the disruption budget allows a restart.
+		// p.Inputs holds the value to use for the variables that only a rollout changes.
 		value, pinned := p.Inputs[name]
 		if module.IsNodeVariable(name) {
 			if !pinned {
@@ -432,10 +433,8 @@ func (r *Renderer) memberList(p *api.BlueprintPlacement, group, field string) st
 	if r.members == nil {
 		r.members = Members(r.b.Nodes)
 	}
-	cacheKey, members := group, r.members[group]
-	if group == module.Peers {
-		members = r.members[p.Module]
-	}
+	cacheKey := MembersKey(r.members, group, p.Module)
+	members := r.members[cacheKey]
 	if group == module.Admitted { // the placements of p's module and of the modules that depend on it
 		cacheKey = group + " " + p.Module
 		if _, known := r.members[cacheKey]; !known {

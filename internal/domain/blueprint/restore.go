@@ -175,12 +175,8 @@ func (r *restorer) restoreNode(oldNode, n *api.BlueprintNode) {
 		restoreRunState(&p, current, generation)
 		p.Progress, p.Flaps = nil, nil
 		p.MoveRequested, p.RestartRequested, p.RestartedIn = false, false, 0
-		p.Unverified = &api.Verification{}      // the planner sets StartedAt
-		if p.Secrets != nil && current != nil { // older secret values may have been deleted
-			p.Secrets = current.Secrets
-		} else {
-			p.Secrets = nil
-		}
+		p.Unverified = &api.Verification{} // the planner sets StartedAt
+		keepInputs(&p, current)
 		r.reportDone(n, &p, "%s on %s is restored to version %d", p.Name, title, p.Version)
 		all = append(all, p)
 	}
@@ -202,6 +198,18 @@ func (r *restorer) restoreNode(oldNode, n *api.BlueprintNode) {
 	}
 	n.Placements = all
 	n.IDCounter = max(n.IDCounter, oldNode.IDCounter)
+}
+
+// keepInputs gives p, a placement of the older blueprint, the inputs that it has in the target blueprint, where it
+// is current or, if that is nil, missing. Older secrets may have been deleted, and older values may grant access
+// that has been revoked.
+func keepInputs(p, current *api.BlueprintPlacement) {
+	current = cmp.Or(current, new(api.BlueprintPlacement))
+	p.Secrets, p.Changes = current.Secrets, current.Changes
+	p.Dependents, p.Unlisted = nil, ""
+	for name, value := range current.Inputs {
+		p.SetInput(name, value)
+	}
 }
 
 // removeAddedLater ends p, a placement of node n that the older blueprint does not have. It modifies p

@@ -18,14 +18,20 @@ func RolloutChange(r api.Rollout) string {
 		return "image " + r.Image.Name
 	case r.Kind == api.RolloutReboot && r.RollbackOf != "":
 		return "back to the previous images"
+	case r.Kind == api.RolloutInputs && r.RollbackOf != "":
+		return "back to the earlier " + api.DescribeInputs(r.Inputs)
+	case r.Kind == api.RolloutInputs:
+		return api.DescribeInputs(r.Inputs)
 	case r.Kind != api.RolloutModule:
 		return string(r.Kind)
-	case r.RollbackOf != "" || r.From.Equal(r.To):
+	case r.RollbackOf != "" || r.From.Version == r.To.Version && r.To.Secrets == nil:
 		return fmt.Sprintf("back to version %d", r.To.Version)
 	case r.From.Version == 0:
 		return fmt.Sprintf("version %d", r.To.Version)
 	case r.From.Version == r.To.Version:
 		return fmt.Sprintf("secrets of version %d", r.To.Version)
+	case len(r.Inputs) > 0:
+		return fmt.Sprintf("version %d to %d, with %s", r.From.Version, r.To.Version, api.DescribeInputs(r.Inputs))
 	}
 	return fmt.Sprintf("version %d to %d", r.From.Version, r.To.Version)
 }

@@ -164,8 +164,7 @@ func Releasable(in Input, name string, request api.ReleaseDataRequest) (all []bl
 			a.Version = mod.desired.Version
 			all = append(all, a)
 		case namesPlacement && pl.InDeclaration():
-			m := p.versionOf(pl)
-			if variables, _ := movedData(pl, m, p.currentInputs(n, pl, m)); len(variables) > 0 {
+			if variables, _ := movedData(pl, p.versionOf(pl), targetInputs(pl)); len(variables) > 0 {
 				a.Path = true
 				all = append(all, a)
 			}

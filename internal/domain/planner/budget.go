@@ -70,9 +70,11 @@ func (p *plan) excludeFromEvidence(e *evidence, mod *moduleState, n *node, at in
 }
 
 // isLeavingService reports whether a placement must not count as available although it may still be
-// running: its node is rebooting or drained, or the placement is kept out of DNS.
+// running: its node is rebooting or drained, or the placement is kept out of DNS or of its clients' lists.
 func (p *plan) isLeavingService(n *node, at int) bool {
-	return n.rebooting || n.isDrained() || p.isKeptOutOfDNS(&n.planned.Placements[at])
+	pl := &n.planned.Placements[at]
+	isWithdrawn := pl.Unlisted != "" || p.isKeptOutOfDNS(pl)
+	return n.rebooting || n.isDrained() || isWithdrawn
 }
 
 // countsAsPassing reports whether the node's placement at the given index still works, although it does
@@ -165,7 +167,7 @@ func (p *plan) evidenceOf(mod *moduleState) *evidence {
 		case !n.isReachable() || mod.desired.Place.Replicas > 0:
 			// Do not count the node as disrupted. An unreachable node is not muster's doing, and a module with
 			// replicas is limited by its minimum of available placements, not by the number of disrupted nodes.
-		case p.isLeavingDNS(pl):
+		case p.isLeavingDNS(pl) || pl.Unlisted != "":
 			e.disrupted[r.node] = true
 		case pl.IsSuspendedAfterStart() && (n.planned.State != api.NodeQuiesced || !pl.StopConfirmed()),
 			pl.Declared() && p.isRestarting(mod, n, r.at):
@@ -251,7 +253,8 @@ func (p *plan) availabilityBlocker(mod *moduleState, n *node, cause stopCause, i
 			return reason
 		}
 	}
-	if mod.desired.Place.Minimum != nil || mod.desired.Place.Replicas > 0 || p.input.Budget.MaxUnavailable == "" {
+	hasOwnLimit := mod.desired.Place.Minimum != nil || mod.desired.Place.Replicas > 0
+	if hasOwnLimit || cause.skipNodeLimit || p.input.Budget.MaxUnavailable == "" {
 		return ""
 	}
 	// A module without replicas or a minimum is limited only in how many nodes muster disrupts at once.
@@ -379,7 +382,7 @@ func (p *plan) countUnavailable() {
 			isEmptying := n.isReachable() && p.isBeingEmptied(n)
 			unavailable = unavailable || isDrained || isEmptying
 		}
-		if unavailable || !n.input.Disconnected && p.isDrainingDNS(n) {
+		if unavailable || !n.input.Disconnected && p.isWithdrawingForDrain(n) {
 			p.markUnavailable(n)
 		}
 	}

@@ -13,27 +13,27 @@ import (
 
 // canaryPassed reports whether the desired revision may spread beyond the first few placements (the
 // canary), which must normally be verified first.
-func (mod *moduleState) canaryPassed() bool {
-	if !mod.isRollingOut() || mod.rollout.Forced {
+func (mr *moduleRollout) canaryPassed() bool {
+	r := mr.rollout
+	if !mr.isRollingOut() || r.Forced || r.Revokes {
 		return true
 	}
-	if mod.rollout.RollbackOf != "" && mod.rollout.From.Equal(mod.target) {
+	if r.RollbackOf != "" && r.From.Version == r.To.Version {
 		return true // a rollback to the stable revision needs no canary
 	}
-	c := &mod.progress
-	if c.verified >= mod.desired.Rollout.CanarySize() {
+	c := &mr.progress
+	if c.verified+c.proven >= mr.mod.desired.Rollout.CanarySize() {
 		return true
 	}
 	// An update may have fewer placements to change than the canary's size. It passes once all are verified.
-	isUpdate := mod.rollout.From.Version != 0
-	return isUpdate && c.verified > 0 && c.outdated+c.inFlight == 0
+	return !mr.isFirst() && c.verified > 0 && c.outdated+c.inFlight == 0
 }
 
 // chooseStartRevision chooses what new placements run. Until the canary has passed, and
 // while the rollout is paused or halted, they get the last revision that is known to work, so that a
 // failed version does not spread through new nodes or replacements.
 func (p *plan) chooseStartRevision(mod *moduleState) {
-	mod.startVersion, mod.startRevision = mod.desired, mod.target
+	mod.startVersion = mod.desired
 	if mod.rollout == nil {
 		return
 	}
@@ -42,16 +42,16 @@ func (p *plan) chooseStartRevision(mod *moduleState) {
 	if !mod.isOnHold() && (mod.canaryPassed() || neverRan) {
 		return
 	}
-	if old := p.versions[versionKey{mod.name, mod.rollout.From.Version}]; old != nil && p.changesWorkload(mod) {
+	if old := p.versions[versionKey{mod.name, mod.rollout.From.Version}]; old != nil && p.changesWorkload(&mod.moduleRollout) {
 		// Run the old version, but with the desired version's placement rules and dependencies.
 		stable := *old
 		stable.Place, stable.After = mod.desired.Place, mod.desired.After
-		mod.startVersion, mod.startRevision = &stable, mod.rollout.From
+		mod.startVersion = &stable
 	}
 }
 
 // mayGetDesiredRevision reports whether a stopped placement on node n may get the module's desired
-// version and secrets. It may if the rollout's first trial (the canary) has passed, and the rollout is not
+// version. It may if the rollout's first trial (the canary) has passed, and the rollout is not
 // paused or halted. On an unreachable node it also waits for the rollout to end, because the desired
 // version may turn out to be faulty before the node returns.
 func (mod *moduleState) mayGetDesiredRevision(n *node) bool {

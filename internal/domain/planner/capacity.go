@@ -347,10 +347,6 @@ func (p *plan) createPlacement(i int, mod *moduleState, m *module.Module, pl api
 	pl.ID = n.nextID(p.input.Seed, mod.name)
 	pl.Module, pl.Version = mod.name, m.Version
 	pl.Kind, pl.State = blueprint.KindOf(m), api.PlacementReserved
-	pl.Secrets = mod.startRevision.Secrets
-	if m == mod.desired {
-		pl.Secrets = mod.target.Secrets
-	}
 	isReplica := m.Place.Replicas > 0
 	switch {
 	case isReplica && pl.Guest != "": // the placement of a virtual machine keeps that machine's name and number

@@ -2,7 +2,6 @@ package planner
 
 import (
 	"slices"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -19,12 +18,13 @@ const configPausedReason = "its node's configuration is paused"
 // isConfigPaused reports whether an operator has paused the node's configuration.
 func (n *node) isConfigPaused() bool { return n.input != nil && n.input.Paused }
 
-// revokeOnPausedNodes takes from the placements on paused nodes the accounts, SSH keys and groups that they
-// would have lost by now without the pause.
-func (p *plan) revokeOnPausedNodes() {
+// revokeAhead takes from placements the accounts, SSH keys and groups that they would have lost by now, if
+// their node were not paused and the rollout of their module's version were not stuck.
+func (p *plan) revokeAhead() {
+	anyStuck := slices.ContainsFunc(p.order, (*moduleState).isStuck)
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if !n.isConfigPaused() || n.mustKeepPlacements() {
+		if !anyStuck && !n.isConfigPaused() || n.mustKeepPlacements() {
 			continue
 		}
 		for at := range n.planned.Placements {
@@ -35,30 +35,36 @@ func (p *plan) revokeOnPausedNodes() {
 			pl := n.editPlacement(at)
 			pl.Revocations = slices.Concat(pl.Revocations, added)
 			n.bumpGeneration()
-			p.reportDone(n.subjectOf(pl), revokedWhilePaused, pl.Name, n.title())
+			p.reportDone(n.subjectOf(pl), revokedAhead, pl.Name, n.title())
 		}
 	}
 }
 
-// missingRevocations returns the revocations that placement pl, on the paused node n, needs and does not have yet.
+// isStuck reports whether the rollout of the module's version has halted or stalled.
+func (mod *moduleState) isStuck() bool {
+	r := mod.rollout
+	return r != nil && (r.State == api.RolloutHalted || r.State == api.RolloutStalled)
+}
+
+// missingRevocations returns the revocations that placement pl on node n needs, and does not have yet.
 func (p *plan) missingRevocations(n *node, pl *api.BlueprintPlacement) (added []resource.Revocation) {
-	if !pl.InDeclaration() {
+	mod := p.moduleState(pl.Module)
+	isHeld := n.isConfigPaused() || mod.isStuck() && pl.Version != mod.target
+	if !pl.InDeclaration() || !isHeld {
 		return nil
 	}
-	granted := blueprint.LoginAccess(p.versionOf(pl), func(name string) string {
-		if value, isPinned := pl.Inputs[name]; isPinned {
-			return value
-		}
-		return n.planned.Variables[name]
-	})
+	granted := blueprint.LoginAccess(p.versionOf(pl), func(name string) string { return pl.Inputs[name] })
 	if len(granted) == 0 {
 		return nil
 	}
-	kept := blueprint.LoginAccess(p.versionWithoutPause(n, pl), func(name string) string {
-		if label, isLabel := strings.CutPrefix(name, module.LabelPrefix); isLabel {
-			return n.input.Labels[label]
+	kept := blueprint.LoginAccess(p.unheldVersion(n, pl), func(name string) string {
+		// A value that takes access away has a rollout of its own. Only a restart on a paused node holds that up.
+		value, isPinned := pl.Inputs[name]
+		isHeld := n.isConfigPaused() && slices.Contains(p.inputsInUse(pl).interrupting, name)
+		if isPinned && !isHeld {
+			return value
 		}
-		return n.input.Values[strings.TrimPrefix(name, module.ValuePrefix)]
+		return n.variable(name)
 	})
 	for _, access := range granted {
 		revocation := resource.Revocation{Access: access, Version: pl.Version, Placement: pl.ID}
@@ -69,20 +75,22 @@ func (p *plan) missingRevocations(n *node, pl *api.BlueprintPlacement) (added []
 	return added
 }
 
-// versionWithoutPause returns the module version that placement pl would be given if its node n were not
-// paused, or nil if it would be removed.
-func (p *plan) versionWithoutPause(n *node, pl *api.BlueprintPlacement) *module.Module {
+// unheldVersion returns the module version whose access placement pl on node n should have by now, or nil
+// if pl would have been removed.
+func (p *plan) unheldVersion(n *node, pl *api.BlueprintPlacement) *module.Module {
 	mod := p.moduleState(pl.Module)
 	switch {
 	case mod.desired == nil:
 		return nil
+	case mod.isStuck():
+		return mod.desired
 	case mod.isOnHold():
 		return p.versionOf(pl)
 	case mod.desired.Place.Replicas == 0 && !selectsNode(mod.desired, n.input):
 		return nil
 	}
 	// The desired version waits for its canary as it does elsewhere, unless no other placement can be that.
-	if c := p.measureProgress(mod); mod.canaryPassed() || c.outdated+c.updated == 0 {
+	if c := p.measureProgress(&mod.moduleRollout); mod.canaryPassed() || c.outdated+c.updated == 0 {
 		return mod.desired
 	}
 	return p.versionOf(pl)

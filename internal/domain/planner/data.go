@@ -145,21 +145,30 @@ func movedData(pl *api.BlueprintPlacement, m *module.Module, inputs map[string]s
 	return variables, data
 }
 
-// keepDataPath takes inputs, the new values of placement r's template variables, and restores the old
-// value of each variable that would make r look for its data at another path. It does not if an operator
-// has accepted the move (AbandonedPath). It clears AbandonedPath once the path no longer changes.
-func (p *plan) keepDataPath(r placementRef, inputs map[string]string) {
+// targetInputs returns the values that rollouts give placement pl, by the input's name.
+func targetInputs(pl *api.BlueprintPlacement) map[string]string {
+	inputs := map[string]string{}
+	for _, c := range pl.Changes {
+		inputs[c.Name] = c.Target()
+	}
+	return inputs
+}
+
+// checkDataPath reports a change of placement r's inputs that would make it look for its data at another path.
+// revisionBlocker holds such a change until an operator has accepted the move (AbandonedPath). checkDataPath
+// clears AbandonedPath once the path no longer changes.
+func (p *plan) checkDataPath(r placementRef) {
 	n, pl := p.resolve(r)
-	variables, data := movedData(pl, p.versionOf(pl), inputs)
+	if pl.Changes == nil && !pl.AbandonedPath {
+		return
+	}
+	variables, data := movedData(pl, p.versionOf(pl), targetInputs(pl))
 	switch {
 	case len(variables) > 0 && !pl.AbandonedPath:
-		for _, name := range variables {
-			inputs[name] = pl.Inputs[name]
-		}
 		reason := fmt.Sprintf("it keeps its earlier %s, because the new value would move its data (%s); undo that change",
 			api.JoinList(variables), data)
 		p.reportReleaseNeeded(n, pl, reason)
-	case len(variables) == 0 && pl.AbandonedPath && !n.mustKeepPlacements():
+	case len(variables) == 0 && pl.AbandonedPath:
 		n.editPlacement(r.at).AbandonedPath = false
 		p.reportDone(n.subjectOf(pl), dataProtectedAsPathStays, pl.Name, n.title())
 	}

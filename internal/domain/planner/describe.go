@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -36,11 +37,11 @@ func DescribeUnrecorded(in Input, name string) (d api.RolloutDetail, found bool)
 	if mod == nil || mod.desired == nil || p.moduleRollouts[name] != nil {
 		return d, false
 	}
-	mod.target = p.desiredRevision(mod.desired)
+	mod.target = mod.desired.Version
 	if p.needsRollout(mod) {
 		return d, false
 	}
-	d = describeCurrent(in, api.Rollout{Kind: api.RolloutModule, State: api.RolloutCompleted, Module: name, To: mod.target})
+	d = describeCurrent(in, api.Rollout{Kind: api.RolloutModule, State: api.RolloutCompleted, Module: name, To: api.Revision{Version: mod.target}})
 	d.Total, d.Started, d.Verified = len(d.Placements), len(d.Placements), len(d.Placements)
 	return d, true
 }
@@ -56,13 +57,95 @@ func NextRollout(in Input, name string) (r api.Rollout, found bool) {
 	if mod.desired == nil {
 		return r, false
 	}
-	mod.rollout, mod.target = p.moduleRollouts[name], p.desiredRevision(mod.desired)
-	if !p.needsRollout(mod) {
-		return r, false
+	mod.rollout, mod.target = p.moduleRollouts[name], mod.desired.Version
+	if p.needsRollout(mod) {
+		p.startRollout(mod)
+		mod.rollout.ID = ""
+		return *mod.rollout, true
 	}
-	p.startRollout(mod)
-	mod.rollout.ID = ""
-	return *mod.rollout, true
+	p.loadInputRollouts()
+	known := len(mod.inputRollouts)
+	p.startInputRollbacks(mod)
+	t := inputTracker{p: p, mod: mod, started: map[rolloutClass]*moduleRollout{}}
+	for _, placement := range mod.placements {
+		t.track(placement)
+	}
+	for _, mr := range mod.inputRollouts[known:] {
+		if !mr.isAutomatic() {
+			mr.rollout.ID = ""
+			return *mr.rollout, true
+		}
+	}
+	return r, false
+}
+
+// ChooseRollout returns the rollout of blueprint b that the name of a module stands for, or nil. That is the one
+// that needs an operator, or else an unfinished one, or else the latest. Among equals, the version's comes first.
+// An automatic rollout counts only if it is stuck or was undone. b may be nil.
+func ChooseRollout(b *api.Blueprint, name string) (chosen *api.Rollout) {
+	rank := func(r *api.Rollout) int {
+		switch {
+		case r.State == api.RolloutHalted || r.State == api.RolloutPaused:
+			return 3
+		case r.Automatic && r.State != api.RolloutStalled && r.RollbackOf == "":
+			return 0
+		case !r.State.Ended():
+			return 2
+		}
+		return 1
+	}
+	all := cmp.Or(b, new(api.Blueprint)).Rollouts
+	for i := range all {
+		r := &all[i]
+		if r.Module != name || name == "" || rank(r) == 0 {
+			continue
+		}
+		if chosen == nil || rank(r) > rank(chosen) {
+			chosen = r
+			continue
+		}
+		yields := chosen.State.Ended() || chosen.Kind == api.RolloutInputs
+		if rank(r) == rank(chosen) && yields && !r.StartedAt.Before(chosen.StartedAt) {
+			chosen = r
+		}
+	}
+	return chosen
+}
+
+// RolloutsOfInputs returns the rollouts that filter f selects by its Inputs and Nodes.
+func RolloutsOfInputs(in Input, f api.RolloutFilter) (all []api.Rollout) {
+	names, nodes := strings.Split(f.Inputs, ","), setOf(strings.Split(f.Nodes, ","))
+	isSelected := func(input string) bool {
+		return slices.ContainsFunc(names, func(name string) bool {
+			return input == name || strings.HasSuffix(name, ".") && strings.HasPrefix(input, name)
+		})
+	}
+	next, _ := Plan(in)
+	ids := map[string]bool{}
+	for i := range next.Nodes {
+		n := &next.Nodes[i]
+		if len(nodes) > 0 && !nodes[n.ID] {
+			continue
+		}
+		for at := range n.Placements {
+			for _, c := range n.Placements[at].Changes {
+				ids[c.Rollout] = ids[c.Rollout] || !n.Placements[at].HasEnded() && isSelected(c.Name)
+			}
+		}
+	}
+	for _, r := range next.Rollouts {
+		if !ids[r.ID] {
+			continue
+		}
+		stored := cmp.Or(in.Parent, new(api.Blueprint)).Rollouts
+		if i := slices.IndexFunc(stored, func(other api.Rollout) bool { return other.ID == r.ID }); i >= 0 {
+			r = stored[i]
+		} else {
+			r.ID = ""
+		}
+		all = append(all, r)
+	}
+	return all
 }
 
 // describeCurrent returns the details of rollout r. It runs the planner to learn the next steps and
@@ -73,20 +156,26 @@ func describeCurrent(in Input, r api.Rollout) api.RolloutDetail {
 		d.Waits = rebootWaits(in, r)
 		return d
 	}
-	_, report := Plan(in)
-	forModule := func(lines []api.PlanLine) []api.PlanLine {
-		return slices.DeleteFunc(lines, func(l api.PlanLine) bool { return l.Module != r.Module })
-	}
-	d.Next, d.Waits, d.Refused = forModule(report.Done), forModule(report.Waits), forModule(report.Refused)
 	p := loadPlan(&in, newInvalidDeclarations())
+	p.loadInputRollouts()
 	mod := p.moduleState(r.Module)
-	mod.target = r.To
+	mr := &mod.moduleRollout
+	mod.rollout, mod.target = p.moduleRollouts[r.Module], r.To.Version
+	if r.Kind == api.RolloutInputs {
+		mr = &moduleRollout{mod: mod}
+	}
+	mr.rollout = &r
+	_, report := Plan(in)
+	ofRollout := func(lines []api.PlanLine) []api.PlanLine {
+		return slices.DeleteFunc(lines, func(l api.PlanLine) bool { return !mr.isAbout(l) })
+	}
+	d.Next, d.Waits, d.Refused = ofRollout(report.Done), ofRollout(report.Waits), ofRollout(report.Refused)
 	for _, placement := range mod.placements {
 		n, pl := p.resolve(placement)
-		if pl.HasEnded() {
+		if pl.HasEnded() || !mr.covers(pl) {
 			continue
 		}
-		progress, reason := p.placementProgress(mod, placement)
+		progress, reason := p.placementProgress(mr, placement)
 		d.Placements = append(d.Placements, api.RolloutPlacement{
 			ID:       pl.ID,
 			Name:     pl.Name,
@@ -96,7 +185,7 @@ func describeCurrent(in Input, r api.Rollout) api.RolloutDetail {
 			Progress: progress,
 			Reason:   reason,
 		})
-		if !mod.isUpdated(pl) || progress == api.ProgressDeferred {
+		if !mr.isUpdated(pl) || progress == api.ProgressDeferred {
 			continue
 		}
 		// Kept means that the agent has deliberately left a resource different from its declaration.
@@ -109,24 +198,26 @@ func describeCurrent(in Input, r api.Rollout) api.RolloutDetail {
 	return d
 }
 
-// placementProgress returns how far one placement is in the rollout of revision mod.target. The
+// placementProgress returns how far one placement is in a rollout. The
 // result reason says why the placement is unavailable, or why the rollout skips it for now.
-func (p *plan) placementProgress(mod *moduleState, r placementRef) (progress api.PlacementProgress, reason string) {
+func (p *plan) placementProgress(mr *moduleRollout, r placementRef) (progress api.PlacementProgress, reason string) {
 	n, pl := p.resolve(r)
 	m := p.versionOf(pl)
-	updated, up := mod.isUpdated(pl), n.up[r.at]
+	updated, up := mr.isUpdated(pl), n.up[r.at]
 	if !up {
 		reason = n.unavailableReason(pl, r.at)
 	}
 	if n.isStoppedByOperator(pl) {
 		return api.ProgressStopped, stoppedByOperator
 	}
-	if deferred := p.deferReason(n, pl); deferred != "" && (!updated || !up) {
+	if deferred := p.deferReason(mr, n, pl); deferred != "" && (!updated || !up) {
 		return api.ProgressDeferred, deferred
 	}
 	switch {
 	case !updated || pl.IsSuspended() || m == nil:
 		return api.ProgressPending, reason
+	case mr.isVerifyingOther(pl):
+		return api.ProgressVerified, ""
 	case pl.Unverified != nil:
 		if failure := p.verificationFailure(m, n, r.at); failure != "" {
 			return api.ProgressUnhealthy, failure

@@ -45,10 +45,10 @@ func (p *plan) isLeavingDNS(pl *api.BlueprintPlacement) bool {
 	return r.Since == pl.Since && pl.Declared() // a restart changes Since
 }
 
-// isWithdrawn reports whether a placement has been withdrawn from DNS for the given kind of stop,
-// which has not happened yet.
+// isWithdrawn reports whether a placement has been withdrawn from DNS, or from its clients' lists, for the
+// given kind of stop, which has not happened yet.
 func (p *plan) isWithdrawn(pl *api.BlueprintPlacement, cause api.WithdrawalCause) bool {
-	return p.isLeavingDNS(pl) && p.recordOf(pl).Withdrawal.Cause == cause
+	return pl.Unlisted == cause || p.isLeavingDNS(pl) && p.recordOf(pl).Withdrawal.Cause == cause
 }
 
 // isKeptOutOfDNS reports whether a placement is left out of DNS even if it is healthy, because it
@@ -58,10 +58,10 @@ func (p *plan) isKeptOutOfDNS(pl *api.BlueprintPlacement) bool {
 	return r != nil && (r.Withdrawal != nil || p.isFlapping(r))
 }
 
-// isDrainingDNS reports whether one of the node's placements has been withdrawn from DNS for the
-// node's drain or removal.
-func (p *plan) isDrainingDNS(n *node) bool {
-	return p.zone != nil && n.anyPlacement(func(pl *api.BlueprintPlacement) bool {
+// isWithdrawingForDrain reports whether one of the node's placements has been withdrawn for the node's drain
+// or removal.
+func (p *plan) isWithdrawingForDrain(n *node) bool {
+	return (p.zone != nil || len(p.unlisted) > 0) && n.anyPlacement(func(pl *api.BlueprintPlacement) bool {
 		return p.isWithdrawn(pl, api.WithdrawForDrain)
 	})
 }

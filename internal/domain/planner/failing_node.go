@@ -122,15 +122,15 @@ func (mod *moduleState) mayLackSpare() bool {
 	return isAtMinimum || mod.desired.Commands().OKToStop != nil
 }
 
-// awaitsWorkingCanary reports whether the module's rollout must wait for a working node as its canary,
+// awaitsWorkingCanary reports whether the rollout must wait for a working node as its canary,
 // instead of trying a node that is already failing. It must wait if a working node could become the canary
 // as soon as it answers a health probe, or if a canary has already failed on a failing node.
-func (mod *moduleState) awaitsWorkingCanary() bool {
-	if mod.canaryPassed() {
+func (mr *moduleRollout) awaitsWorkingCanary() bool {
+	if mr.canaryPassed() {
 		return false
 	}
-	awaitsProbes := mod.probes > 0 || mod.evidence != nil && mod.evidence.waiting > 0
-	return awaitsProbes || mod.progress.expectedFailures > 0
+	awaitsProbes := mr.probes > 0 || mr.mod.evidence != nil && mr.mod.evidence.waiting > 0
+	return awaitsProbes || mr.progress.expectedFailures > 0
 }
 
 // surgeRejection returns why node n cannot take the replacement of an outdated replica, or nil. A canary

@@ -86,8 +86,7 @@ func (p *plan) blueprintNodes() []api.BlueprintNode {
 
 // bumpDependents gives a new declaration generation to each node whose templates use something that has
 // changed: a list of a module's placements (such as db.addresses), or the node's address or hostname.
-// It covers only changes that restart nothing; refreshInputs
-// handles the others.
+// It covers only changes that restart and reload nothing; rollouts handle the others.
 func (p *plan) bumpDependents() {
 	usesChangedList, usesOwnAddress := p.affectedModules()
 	if len(usesChangedList)+len(usesOwnAddress) == 0 {
@@ -168,7 +167,7 @@ func (p *plan) affectedModules() (usesChangedList, usesOwnAddress map[versionKey
 			}
 			switch {
 			case slices.Contains(p.inputsOf(m).pinned, blueprint.InputKey(name)):
-				// A change of this variable restarts the placement, which refreshInputs handles.
+				// A change of this variable restarts the placement, which a rollout handles.
 			case !isList:
 				usesOwnAddress[v] = usesOwnAddress[v] || name == "node.address" || name == "node.hostname"
 			case group == module.Fleet, p.moduleStates[group] != nil && p.moduleStates[group].changedNode != noNode:

@@ -82,7 +82,9 @@ func Health(in Input) api.FleetHealth {
 			s.Desired = max(fixed-stopped.count(name), 0)
 		}
 		for _, r := range b.Rollouts {
-			if r.Module == name {
+			// The rollout of the version comes first in the list, and first in importance until it has ended.
+			isChosen := r.Kind == api.RolloutInputs && !r.Automatic && !r.State.Ended()
+			if r.Module == name && (r.Kind == api.RolloutModule || isChosen && s.Rollout.Ended()) {
 				s.Rollout = r.State
 			}
 		}

@@ -240,7 +240,7 @@ func (p *plan) offendingModules(r *blueprint.Renderer, n *node) (modules []strin
 }
 
 // newPlacements returns the placements in the node's planned declaration that the parent blueprint
-// did not declare, or declared with another version.
+// did not declare, or declared with another version or other inputs.
 func (p *plan) newPlacements(n *node) (all []*api.BlueprintPlacement) {
 	was := p.parentNode(n.planned.ID)
 	for at := range n.planned.Placements {
@@ -249,7 +249,8 @@ func (p *plan) newPlacements(n *node) (all []*api.BlueprintPlacement) {
 			continue
 		}
 		isUnchanged := func(old api.BlueprintPlacement) bool {
-			return old.ID == pl.ID && old.InDeclaration() && old.Version == pl.Version
+			sameRevision := old.Version == pl.Version && maps.Equal(old.Inputs, pl.Inputs)
+			return old.ID == pl.ID && old.InDeclaration() && sameRevision
 		}
 		if was == nil || !slices.ContainsFunc(was.Placements, isUnchanged) {
 			all = append(all, pl)

@@ -169,6 +169,7 @@ func (p *plan) startMigration(mod *moduleState, g *api.Guest, source nodePlaceme
 	destination := p.addGuestPlacement(mod, g, i, p.versionOf(pl), template)
 	incoming := destination.placement()
 	incoming.Secrets, incoming.Unverified = pl.Secrets, nil
+	incoming.Changes = slices.DeleteFunc(slices.Clone(pl.Changes), func(c api.InputChange) bool { return !api.IsSecretInput(c.Name) })
 	n.editPlacement(source.at).State = api.PlacementMoving
 	p.changeGuest(g, func() {
 		g.Migration = &api.MigrationAttempt{

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
@@ -50,13 +51,16 @@ func (p *plan) neighborEffectOf(key neighborKey) neighborEffect {
 }
 
 // withRestartedNeighbors returns the given index of a placement on node n, followed by those of the
-// neighbors that restart when the placement gets version next with the given secrets and inputs. They all
-// need room in their modules' disruption budgets, and are all verified afterward.
-func (p *plan) withRestartedNeighbors(n *node, at int, next *module.Module, secrets map[string]int64, inputs map[string]string) []int {
+// neighbors that restart when the placement gets the version, secrets and inputs of revised. They all need
+// room in their modules' disruption budgets, and are all verified afterward.
+func (p *plan) withRestartedNeighbors(n *node, at int, revised *api.BlueprintPlacement) []int {
 	pl, indexes := &n.planned.Placements[at], []int{at}
-	old := p.versionOf(pl)
-	hasNewSecret := func(name string) bool { return secrets[name] != pl.Secrets[name] }
-	hasNewValue := func(name string) bool { return inputs[blueprint.InputKey(name)] != pl.Inputs[blueprint.InputKey(name)] }
+	old, next := p.versionOf(pl), p.versionOf(revised)
+	hasNewSecret := func(name string) bool { return revised.Secrets[name] != pl.Secrets[name] }
+	hasNewValue := func(name string) bool {
+		key := blueprint.InputKey(name)
+		return revised.Inputs[key] != pl.Inputs[key]
+	}
 	for i := range n.planned.Placements {
 		other := &n.planned.Placements[i]
 		if other.Module == pl.Module || !other.Declared() || old == nil {
@@ -72,30 +76,6 @@ func (p *plan) withRestartedNeighbors(n *node, at int, next *module.Module, secr
 		}
 	}
 	return indexes
-}
-
-// adoptSecrets gives placement r the desired revision without a restart, if only the set of secrets that
-// restart it differs, because a neighbor has come or gone, or musterd was upgraded. A working placement
-// already has the newest version of every other secret that it uses. It reports whether it changed r.
-func (p *plan) adoptSecrets(mod *moduleState, r placementRef) bool {
-	n, pl := p.resolve(r)
-	isWorking := pl.Unverified == nil && n.isServing(r.at) && !n.isDoubtful(r.at)
-	if mod.isUpdated(pl) || !isWorking {
-		return false
-	}
-	for name, version := range mod.target.Secrets {
-		current, isPinned := pl.Secrets[name]
-		if isPinned && current != version {
-			return false
-		}
-		if !isPinned && mod.desired.NamesSecretAsTrigger(name) {
-			return false // it has always restarted the placement, so it must have been set just now
-		}
-	}
-	p.reportDone(n.subjectOf(pl), inputsRecorded, pl.Name, n.title())
-	n.editPlacement(r.at).Secrets = mod.target.Secrets
-	n.bumpGeneration()
-	return true
 }
 
 // restartedByChange returns the IDs of the placements on a node in which the agent would restart a

@@ -169,6 +169,7 @@ func loadPlanIn(memory *passMemory, in *Input, invalid *invalidDeclarations) *pl
 		strays:        blueprint.FindStrays(in.Parent, in.Lost),
 		wasExclusive:  map[string]bool{},
 		awaitedNodes:  map[fenceWait]bool{},
+		unlisted:      map[placementRef]bool{},
 		inputs:        map[*module.Module]*moduleInputs{},
 		workloads:     map[[2]*module.Module]bool{},
 
@@ -260,8 +261,7 @@ func (p *plan) placeModules() {
 }
 
 // disrupt is the fourth phase. It offers what is left of the disruption budget to reboots, then
-// drains and removals, then updates, then requested restarts, and then restarts for changed template
-// variables. It needs placeModules to have marked the replicas that move to another node and the virtual
+// drains and removals, then updates, and then requested restarts. It needs placeModules to have marked the replicas that move to another node and the virtual
 // machines that cannot move, because a drain stops only what does not move.
 func (p *plan) disrupt() {
 	p.advanceReboots()
@@ -278,16 +278,16 @@ func (p *plan) disrupt() {
 
 	// settleDesired has already called this, but the removals above may have completed a scale-down. The
 	// operator's permission to give up the data of the remaining replicas must then be canceled, before
-	// refreshInputs can change the path of that data.
+	// trackInputs can change the path of that data.
 	p.withdrawAbandonments()
 
-	// refreshInputs restarts the placements whose template variables have changed. It needs the nodes'
-	// current variables, and the lists of each module's members, which are final only now.
-	p.updateVariables()
-	p.refreshInputs()
+	// trackInputs needs the lists of each module's members, which are final only now. The rollouts that it
+	// starts take their first step in the next pass.
+	p.relist()
+	p.trackInputs()
 
 	// These steps restart nothing, and need each placement's final version.
-	p.revokeOnPausedNodes()
+	p.revokeAhead()
 	p.declareUnasked()
 }
 

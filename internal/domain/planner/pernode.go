@@ -314,12 +314,12 @@ func (p *plan) startSuspended(mod *moduleState, r placementRef) bool {
 	pl = p.restartPlacement(n, r.at)
 	pl.AsOf = 0
 	p.advanceRunState(n, pl, lifecycle.StartPlacement)
-	// Decide whether the placement gets the revision (module version and secrets) that new placements get.
-	// One that has run before keeps its old revision until the rollout has shown that the desired one works.
+	// Decide whether the placement gets the module version that new placements get.
+	// One that has run before keeps its old version until the rollout has shown that the desired one works.
 	takesStartRevision := !hasRun || mod.mayGetDesiredRevision(n) || p.isSurplusCanary(mod, pl)
 	takesStartRevision = takesStartRevision && !n.input.Paused
 	if takesStartRevision && (pl.Version == mod.startVersion.Version || p.updateBlocker(n, pl, mod.startVersion) == nil) {
-		p.setRevision(n, pl, mod.startRevision)
+		p.setVersion(n, pl, mod.startVersion.Version)
 	}
 	mod.markChanged(r.node)
 	p.reportDone(n.subjectOf(pl), placementStarting, pl.Name, n.title())

@@ -18,7 +18,8 @@
 //   - budget.go and probe.go: the disruption budget, and the probes that it needs
 //   - verify.go: when a started placement counts as serving
 //   - pernode.go and replicas.go: where the placements of a module go
-//   - rollout.go, update.go and reboot.go: rollouts of versions, and of reboots
+//   - rollout.go, rollout_input.go and update.go: rollouts of versions, and of secrets, values and lists
+//   - reboot.go: rollouts of reboots
 //   - drain.go: drains, and the removal of nodes and disks
 //   - guest.go and migration.go: virtual machines
 //   - placement_request.go: operators' requests to stop and restart
@@ -54,7 +55,8 @@ type plan struct {
 	conflicts        map[string]map[string]string // see conflictsOf
 	indexed          bool                         // each moduleState lists its placements
 
-	moduleRollouts  map[string]*api.Rollout // the latest rollout of each module
+	moduleRollouts  map[string]*api.Rollout // the latest rollout of each module's version
+	inputRollouts   []*moduleRollout        // the rollouts of all modules' inputs, oldest first
 	rollouts        []api.Rollout           // the reboot rollouts
 	reboots         []*rebootRollout        // the reboot rollouts that have not ended
 	rolloutsChanged bool
@@ -73,6 +75,10 @@ type plan struct {
 
 	lastOverlayAddress string
 	unreleased         map[string]bool // IDs of the placements that reportReleaseNeeded has reported
+
+	// unlisted holds the placements that have left their clients' lists. The value says whether this pass
+	// still wants to stop the placement.
+	unlisted map[placementRef]bool
 
 	// Caches.
 	memory     *passMemory
@@ -134,6 +140,7 @@ type moduleState struct {
 	tasks       moduleTasks
 
 	hasAbandoned  bool           // an operator has abandoned data of one of the placements
+	hasChanges    bool           // a rollout changes or has changed the inputs of one of the placements
 	hasRestarts   bool           // an operator has asked to restart one of the placements
 	stoppedGuests *stoppedGuests // of the whole fleet
 
@@ -143,21 +150,18 @@ type moduleState struct {
 	byGuest        map[string][]placementRef // see placementsOfGuest
 	indexedByGuest int                       // how many of the placements byGuest covers
 
-	rollout         *api.Rollout   // the latest rollout, or nil
-	target          api.Revision   // the desired version with the newest secrets
-	startVersion    *module.Module // the version of new placements: the desired or the stable one
-	startRevision   api.Revision   // startVersion with the versions of its secrets
-	progress        progress
-	settled         bool     // every placement has the desired revision, and keeps it throughout this pass
-	leavingDNS      bool     // the module is no longer desired, but its removal waits for DNS
-	unplaced        int      // placements that are waiting to be created
-	refused         bool     // a node that the module selects cannot take it
-	unremoved       int      // placements that are waiting to be removed
-	removing        int      // placements that are being removed, or -1 until counted
-	deferred        []string // IDs of disconnected, drained, paused or faulty nodes that get the module later
-	probes          int      // nodes whose change waits for them to answer a probe
-	peakUpdateSlots int      // see probeLimit
-	replaced        int      // old replicas whose replacement is verified, and that have not begun to leave
+	moduleRollout                  // of the desired version
+	inputRollouts []*moduleRollout // oldest first
+	target        int64            // the desired version
+	startVersion  *module.Module   // the version of new placements: the desired or the stable one
+	settled       bool             // every placement has the desired revision, and keeps it throughout this pass
+	leavingDNS    bool             // the module is no longer desired, but its removal waits for DNS
+	unplaced      int              // placements that are waiting to be created
+	refused       bool             // a node that the module selects cannot take it
+	unremoved     int              // placements that are waiting to be removed
+	removing      int              // placements that are being removed, or -1 until counted
+	deferred      []string         // IDs of disconnected, drained, paused or faulty nodes that get the module later
+	replaced      int              // old replicas whose replacement is verified, and that have not begun to leave
 }
 
 // Values of moduleState.changedNode that are not the index of a node.
@@ -414,6 +418,10 @@ func (p *plan) indexPlacements(n *node) {
 		}
 		mod.placements = append(mod.placements, placementRef{n.index, at})
 		mod.hasAbandoned = mod.hasAbandoned || pl.Abandoned || pl.AbandonedFor != 0
+		mod.hasChanges = mod.hasChanges || pl.Changes != nil
+		if pl.Unlisted != "" {
+			p.unlisted[placementRef{n.index, at}] = false
+		}
 		mod.hasRestarts = mod.hasRestarts || pl.RestartRequested
 		mod.tasks.active = mod.tasks.active || hasTask(pl)
 		if n.up[at] {
@@ -430,6 +438,7 @@ func (p *plan) moduleState(name string) *moduleState {
 	mod := p.moduleStates[name]
 	if mod == nil {
 		mod = &moduleState{name: name, changedNode: noNode, removing: -1, stoppedGuests: p.stoppedGuests}
+		mod.moduleRollout.mod = mod
 		p.moduleStates[name] = mod
 	}
 	return mod

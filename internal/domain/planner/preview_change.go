@@ -53,6 +53,11 @@ func PreviewChange(before Input, w WhatIf) (d ChangePreview, err error) {
 			c.modules[m.Name] = true
 		}
 	}
+	for _, r := range cmp.Or(before.Parent, new(api.Blueprint)).Rollouts {
+		if r.ID == w.Undo {
+			c.modules[r.Module] = true
+		}
+	}
 	switch {
 	case w.IsZero():
 		d.PlanPreview = Preview(c.after)
@@ -96,8 +101,8 @@ type placed struct {
 	*api.BlueprintPlacement
 }
 
-// restartsReaders reports whether a change of a secret or of a hostname may restart placements of m on
-// any node. That is so if m restarts when that secret changes. For a hostname, it is so if m restarts when
+// restartsReaders reports whether a change of a secret or of a hostname is rolled out to placements of m on
+// any node. For a hostname, that is so if m restarts or reloads when
 // a list of placements, such as peers.addresses, changes, because the list may include the renamed node.
 func (c *change) restartsReaders(m *module.Module) bool {
 	if c.Secret == "" && c.Hostname == "" {
@@ -109,12 +114,8 @@ func (c *change) restartsReaders(m *module.Module) bool {
 			neighbors = append(neighbors, other.SampleWorkloads()...)
 		}
 	}
-	variables, secrets := m.RestartInputs(neighbors...)
-	isMemberList := func(name string) bool {
-		_, _, isList := module.SplitListName(name)
-		return isList
-	}
-	return slices.Contains(secrets, c.Secret) || c.Hostname != "" && slices.ContainsFunc(variables, isMemberList)
+	pinned := findInputs(*m, neighbors).pinned
+	return slices.Contains(pinned, resource.SecretPrefix+c.Secret) || c.Hostname != "" && slices.ContainsFunc(pinned, api.IsListInput)
 }
 
 // unpacedReaders returns the modules that get the new value of c.Secret on all nodes at once, without a

@@ -133,6 +133,7 @@ const (
 	diskRequestsChange
 	guestLosesData
 	versionDropsData
+	inputMovesData
 	diskNotShareable
 	hostsSibling
 	unfitForCanary
@@ -198,6 +199,7 @@ var rejectionTexts = [...]string{
 	diskRequestsChange: "unable to change the placement's disks; a new version must keep its disk requests",
 	guestLosesData:     "hosting a guest that would lose data, because that version %s; add a corrected version",
 	versionDropsData:   "holding data that this version drops (%s); add a corrected version, or abandon the data: muster %s",
+	inputMovesData:     "holding data that would stay behind at its old path (%s)",
 	diskNotShareable:   "using disk %s also for %s, with which this version cannot share it",
 	hostsSibling:       "hosting another replica, which this version does not allow",
 	unfitForCanary:     "already failing, and the canary needs a node that works",

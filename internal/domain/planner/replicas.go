@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -106,7 +107,7 @@ func (p *plan) classifyReplicas(mod *moduleState) *replicaSet {
 	for _, r := range moving {
 		n, pl := p.resolve(r)
 		_, hasReplacement := s.replacements[pl.ID]
-		if hasReplacement && p.updatesBySurge(mod, pl) {
+		if hasReplacement && p.surgingRollout(mod, pl) != nil {
 			s.departing = append(s.departing, departingReplica{placementRef: r, reason: oldVersion})
 			continue
 		}
@@ -411,7 +412,8 @@ func (s *replicaSet) replacementWait(d departingReplica, r placementRef) string 
 	case !n.isVerified(r.at):
 		return "it is not verified yet"
 	case d.reason == oldVersion:
-		return s.mod.holdReason()
+		_, old := s.p.resolve(d.placementRef)
+		return cmp.Or(s.p.surgingRollout(s.mod, old), &s.mod.moduleRollout).holdReason()
 	}
 	return ""
 }
@@ -527,58 +529,4 @@ func (s *replicaSet) replacedBy(pl *api.BlueprintPlacement) *api.BlueprintPlacem
 	}
 	_, old := s.p.resolve(r)
 	return old
-}
-
-// surgeUpdate updates outdated replicas by starting their replacements first. It creates replacements with
-// the desired version for as many of the given replicas as the rollout allows. The replacements go to the
-// nodes with the fewest replicas, not counting the replicas that are being replaced.
-func (s *replicaSet) surgeUpdate(old []placementRef) {
-	p, mod := s.p, s.mod
-	s.updating = true
-
-	// Select all replicas to replace before placing any replacement, so that the choice of nodes does not
-	// count them as staying.
-	replaced := map[placementRef]bool{}
-	for _, r := range old {
-		n, pl := p.resolve(r)
-		switch {
-		case n.mustKeepPlacements(): // the node is missing or its declaration is invalid, which is already reported
-		case n.isUnapproved():
-			p.reportWait(n.subjectOf(pl), updateAwaitsApproval, pl.Name, n.title(), pl.Version)
-		case p.departureReason(n, pl, mod.desired) != noDeparture: // placeReplicas is already moving it
-		case len(s.staying) > mod.desired.Place.Replicas:
-			p.reportWait(n.subjectOf(pl), updateAwaitsScaleDown, pl.Name, n.title(), pl.Version)
-		case pl.Unverified != nil && (s.isActiveReplacement(pl) || !n.isServing(r.at)):
-			// The replica has not been verified since its last change. Its version may be at fault, and it may
-			// occupy the only spare node, so update it in place instead of waiting for a replacement.
-			p.updateInPlace(mod, r)
-		case s.isActiveReplacement(pl) && !n.isServing(r.at):
-			// The replica is itself a replacement, and has failed since it was verified. The move that it
-			// belongs to cannot finish until it works again, so update it in place.
-			p.updateInPlace(mod, r)
-		case s.isActiveReplacement(pl):
-			// The replica is itself the replacement in an unfinished move. Replacing it now would leave the
-			// original replica of that move without a replacement.
-			p.reportWait(n.subjectOf(pl), updateAwaitsReplaced, pl.Name, n.title(), pl.Version)
-		case mod.updateSlots() <= 0, mod.evidence != nil && mod.evidence.postponed:
-			// The batch is full, or the replaced replicas of the previous batch still take up capacity.
-			p.reportWait(n.subjectOf(pl), updateWaits, pl.Name, n.title(), pl.Version, mod.paceReason())
-		default:
-			mod.countChange()
-			replaced[r] = true
-		}
-	}
-	s.staying = slices.DeleteFunc(s.staying, func(r placementRef) bool { return replaced[r] })
-	for _, r := range old {
-		n, pl := p.resolve(r)
-		if !replaced[r] {
-			continue
-		}
-		if s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+", which has an old version") == nil {
-			p.reportRefusal(s.chooser.withShortageReason(n.subjectOf(pl)), updateLacksReplacement,
-				pl.Name, n.title(), pl.Version, s.chooser.explainShortage())
-			continue
-		}
-		s.markMoving(r)
-	}
 }

@@ -86,23 +86,26 @@ func (p *plan) mayChangeNetwork(n *node, pl *api.BlueprintPlacement) bool {
 	return p.hasNetwork(pl)
 }
 
-// restoreReverted handles the placements whose agent has reverted the change that the module's rollout
-// made, once that rollout is paused or halted. In the blueprint, each returns to the module version and
-// secrets that it had before the rollout. If there is nothing to return to, the placement is removed,
-// but only if it has never worked and is not a replica.
-func (p *plan) restoreReverted(mod *moduleState) {
-	if !mod.isRollingOut() || !mod.isOnHold() {
+// restoreReverted handles the placements whose agent has reverted the change that a rollout made, once that
+// rollout is paused or halted. In the blueprint, each returns to what it had before the rollout. If there is
+// nothing to return to, the placement is removed, but only if it has never worked and is not a replica.
+func (p *plan) restoreReverted(mr *moduleRollout) {
+	if !mr.isRollingOut() || !mr.isOnHold() {
 		return
 	}
+	mod := mr.mod
 	for _, r := range mod.placements {
 		n, pl := p.resolve(r)
-		switch from := mod.rollout.From; {
-		case !mod.isUpdateReverted(n, pl):
-		case from.Version != 0 && !from.Equal(mod.target):
+		switch {
+		case !mr.isUpdateReverted(n, pl):
+		case !mr.isFirst() && !mr.isStable(pl):
 			p.stopPlacement(forCatchUp, r, "")
 			pl = n.editPlacement(r.at)
-			pl.Version, pl.Secrets = from.Version, from.Secrets
-			p.reportDone(n.subjectOf(pl), returnedAfterRevert, pl.Name, n.title(), pl.Version)
+			mr.setInputs(pl, stableValue)
+			if mr.changesVersion() {
+				pl.Version = mr.rollout.From.Version
+			}
+			p.reportDone(mr.subjectOf(n, pl), returnedAfterRevert, pl.Name, n.title(), pl.Version)
 		case pl.State != api.PlacementReserved || pl.Unverified.Restarted:
 			p.reportNote(n.subjectOf(pl), staysDespiteRevert, pl.Name, n.title())
 		case mod.desired.Place.Replicas == 0:
@@ -111,28 +114,31 @@ func (p *plan) restoreReverted(mod *moduleState) {
 	}
 }
 
-// isUpdateReverted reports whether pl was started with the module's desired version and secrets, its
+// isUpdateReverted reports whether pl was started with what the rollout changes, its
 // node n has reverted that change, and the planner may change the node's placements now.
-func (mod *moduleState) isUpdateReverted(n *node, pl *api.BlueprintPlacement) bool {
-	if pl.Unverified == nil || !pl.Declared() || !mod.isUpdated(pl) {
+func (mr *moduleRollout) isUpdateReverted(n *node, pl *api.BlueprintPlacement) bool {
+	if pl.Unverified == nil || !pl.Declared() || mr.isVerifyingOther(pl) {
+		return false
+	}
+	if !mr.covers(pl) || !mr.isUpdated(pl) {
 		return false
 	}
 	return n.wasReverted(pl) && !n.mustKeepPlacements()
 }
 
-// retryReverted handles the placements that got the module's desired version after the rollout had
+// retryReverted handles the placements that got a rollout's change after the rollout had
 // completed, and whose agent reverted that change. An unrelated outage can cause such a revert, but
 // only a person can tell whether it did. So retryReverted asks for an operator's attention, and
 // applies the change again once the rollout is resumed.
-func (p *plan) retryReverted(mod *moduleState) {
-	if mod.rollout == nil || mod.rollout.State != api.RolloutCompleted {
+func (p *plan) retryReverted(mr *moduleRollout) {
+	if mr.rollout == nil || mr.rollout.State != api.RolloutCompleted {
 		return
 	}
-	for _, r := range mod.placements {
+	for _, r := range mr.mod.placements {
 		switch n, pl := p.resolve(r); {
-		case !mod.isUpdateReverted(n, pl) || !n.isReachable():
-		case pl.Unverified.StartedAt.Before(mod.rollout.ResumedAt):
-			p.retryPlacement(mod.rollout, r)
+		case !mr.isUpdateReverted(n, pl) || !n.isReachable():
+		case pl.Unverified.StartedAt.Before(mr.rollout.ResumedAt):
+			p.retryPlacement(mr.rollout, r)
 		case !n.revertOf(pl).Requested:
 			about := n.subjectOf(pl).because(api.PlanChangeReverted)
 			p.reportNeed(about, api.AttentionApplyFailed, resource.RetryCommand(n.planned.ID),
@@ -179,11 +185,11 @@ func (p *plan) undoneAfter(mod *moduleState) *api.UndoneVersion {
 		return nil
 	}
 	earlier := last.Undone
-	if earlier != nil && last.State != api.RolloutRolledBack && last.To.Version != mod.target.Version {
+	if earlier != nil && last.State != api.RolloutRolledBack && last.To.Version != mod.target {
 		earlier = earlier.Accepted() // an operator has chosen a version since
 	}
 	undone := p.versions[versionKey{mod.name, last.To.Version}]
-	if undone == nil || undone.Version <= mod.target.Version {
+	if undone == nil || undone.Version <= mod.target {
 		return earlier
 	}
 	u := blueprint.Undo(earlier, undone, blueprint.Keys(mod.desired))

@@ -47,6 +47,8 @@ type stopCause struct {
 	// skipBudget skips the disruption budget. It is for stops that cannot lower a desired module's
 	// availability.
 	skipBudget bool
+	// skipNodeLimit skips the limit on how many nodes may have the module disrupted at once.
+	skipNodeLimit bool
 	// skipWindow lets a node begin its turn in a reboot rollout outside the maintenance windows.
 	skipWindow bool
 	// skipData skips the checks against data loss. It is for removals whose data is retained, or that
@@ -59,9 +61,13 @@ type stopCause struct {
 }
 
 var (
-	// The placement gets a new version of its module or of a secret, or a new value of a variable that
-	// the blueprint records for it.
+	// The placement gets a new version of its module, or of one of its inputs.
 	forUpdate = stopCause{effect: restart, dns: api.WithdrawForRestart, inRollout: true, batched: true, waitsForPause: true}
+	// Like forUpdate, for a list of members. A drain may be waiting for the placement to get that list, so
+	// the nodes that are being drained must not hold it up.
+	forAutomaticUpdate = stopCause{effect: restart, dns: api.WithdrawForRestart, inRollout: true, skipNodeLimit: true, waitsForPause: true}
+	// Like forUpdate, for inputs whose change stops nothing. The placement is only verified again.
+	forQuietUpdate = stopCause{effect: restart, inRollout: true, skipBudget: true, waitsForPause: true}
 	// Like forUpdate, for a placement that is down, or whose node gets no declarations for now.
 	forRepair = stopCause{effect: restart, dns: api.WithdrawForRestart, skipBudget: true, waitsForPause: true}
 	// A placement that has not been verified as serving since its last change gets another attempt. If
@@ -120,6 +126,8 @@ type stop struct {
 	why     string // the reason that the report gives for a removal
 	// rollout is the ID of the reboot rollout, if the stop is for the node's turn to reboot.
 	rollout string
+	// forced means that the stop is for a rollout of inputs that an operator has exempted from the budget.
+	forced bool
 	// ready, if set, can delay the stop by returning a reason other than "". It is called once the checks have
 	// passed, before anything leaves DNS.
 	ready func() string
@@ -129,7 +137,7 @@ type stop struct {
 type stopWait struct {
 	reason    string
 	placement *api.BlueprintPlacement // the placement whose module objects, or nil
-	// withdrawing means that the stop waits only for the placements to leave DNS. They already count
+	// withdrawing means that the stop waits only for the placements to leave DNS or their clients' lists. They already count
 	// against the disruption budget.
 	withdrawing bool
 	// rollout is the ID of the reboot rollout if the node's reboot waits for a maintenance window, or else "".
@@ -163,7 +171,8 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 		return stopWait{reason: configPausedReason}
 	}
 	checksData := cause.effect == remove && !cause.skipData
-	isRolloutForced := cause.inRollout && p.moduleState(n.planned.Placements[s.indexes[0]].Module).isForced()
+	p.keepUnlisted(s)
+	isRolloutForced := s.forced || cause.inRollout && p.moduleState(n.planned.Placements[s.indexes[0]].Module).isForced()
 	isNodeForced := n.isForced()
 	if cause.effect == reserve {
 		// Forcing a node's drain exempts only that drain. A reboot also stops what the drain left running.
@@ -194,7 +203,11 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 	if w.reason == "" && s.ready != nil {
 		w.reason = s.ready()
 	}
-	if w.reason == "" && cause.dns != "" {
+	if w.reason == "" && !isRolloutForced {
+		w.reason = p.clientBlocker(s)
+		w.withdrawing = w.reason != ""
+	}
+	if w.reason == "" && cause.dns != "" && !s.forced {
 		w.reason = p.dnsBlocker(n, cause.dns, s.leavingDNS()...)
 		w.withdrawing = w.reason != ""
 	}

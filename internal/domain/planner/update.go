@@ -1,16 +1,14 @@
 package planner
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
 )
-
-// spareProbes is how many more nodes are probed than strictly needed, so that a few dead nodes do
-// not delay a rollout.
-const spareProbes = 8
 
 // sameWorkload reports whether switching between two versions restarts nothing.
 func (p *plan) sameWorkload(old, m *module.Module) bool {
@@ -28,15 +26,11 @@ func (p *plan) sameWorkload(old, m *module.Module) bool {
 func (p *plan) adoptVersion(mod *moduleState) (adopted bool) {
 	for _, r := range mod.placements {
 		n, pl := p.resolve(r)
-		if !pl.InDeclaration() || n.mustKeepModule(mod.name) {
-			continue
-		}
-		if pl.Version == mod.target.Version {
-			adopted = p.adoptSecrets(mod, r) || adopted
+		if !pl.InDeclaration() || n.mustKeepModule(mod.name) || pl.Version == mod.target {
 			continue
 		}
 		old := p.versionOf(pl)
-		isSame := old != nil && p.sameWorkload(old, mod.desired) && sameSecrets(revisionOf(pl), mod.target)
+		isSame := old != nil && p.sameWorkload(old, mod.desired)
 		if !isSame || p.dropBlocker(pl, mod.desired) != nil {
 			continue
 		}
@@ -45,73 +39,12 @@ func (p *plan) adoptVersion(mod *moduleState) (adopted bool) {
 		if pl.Unverified != nil && !n.up[r.at] && p.stopPlacement(forRetry, r, "") != "" {
 			continue
 		}
-		p.reportDone(n.subjectOf(pl), updatedWithoutRestart, pl.Name, n.title(), mod.target.Version, pl.Version)
-		n.editPlacement(r.at).Version = mod.target.Version
+		p.reportDone(n.subjectOf(pl), updatedWithoutRestart, pl.Name, n.title(), mod.target, pl.Version)
+		n.editPlacement(r.at).Version = mod.target
 		n.bumpGeneration()
 		adopted = true
 	}
 	return adopted
-}
-
-// updateSlots returns how many more placements may get the desired revision now. The result may be
-// negative.
-func (mod *moduleState) updateSlots() int {
-	c := &mod.progress
-	switch {
-	case mod.isForced():
-		return c.total + 1 // no limit
-	case mod.isOnHold() || c.lost > 0:
-		return 0
-	case !mod.canaryPassed():
-		// Only CanarySize placements may try the revision first. One that failed on a node that was already
-		// failing says nothing about the revision, and does not count. One that a drain is stopping still counts.
-		return mod.desired.Rollout.CanarySize() - (c.updated - c.expectedFailures) - c.stopping
-	}
-	// Each updated but unverified placement takes a slot, unless it was not working before its update.
-	return mod.batchSize() - (c.inFlight - c.down)
-}
-
-// paceReason explains why no further placement of the module may be changed now.
-func (mod *moduleState) paceReason() string {
-	switch {
-	case mod.isOnHold():
-		return mod.holdReason()
-	case mod.progress.lost > 0:
-		return fmt.Sprintf("%s disconnected after the update", api.Count(mod.progress.lost, "node"))
-	case !mod.canaryPassed():
-		return "waiting for the canary to be verified"
-	}
-	return waitingForBatch
-}
-
-const waitingForBatch = "waiting for updated placements to be verified"
-
-// countChange records that one more placement has the desired revision, and is not verified yet.
-func (mod *moduleState) countChange() {
-	mod.progress.updated++
-	mod.progress.inFlight++
-}
-
-// confirmResponsive reports whether node n has just answered a probe. If not, it requests one, up to the
-// module's probeLimit. A node that has died unnoticed must not be changed, or its silence would be
-// blamed on that change.
-func (p *plan) confirmResponsive(mod *moduleState, n *node) bool {
-	if n.hasFreshProbe() {
-		return true
-	}
-	mod.probes++
-	if mod.probes <= mod.probeLimit() {
-		p.requestProbe(n)
-	}
-	return false
-}
-
-// probeLimit returns how many nodes confirmResponsive may probe for the module in this pass. The limit
-// is based on the most update slots that were free during the pass, so it does not shrink as slots are
-// taken. Otherwise the nodes of a batch that has already left DNS would be probed in several rounds.
-func (mod *moduleState) probeLimit() int {
-	mod.peakUpdateSlots = max(mod.peakUpdateSlots, mod.updateSlots())
-	return mod.peakUpdateSlots + spareProbes
 }
 
 // updatePlacements updates the remaining placements to their desired revisions. It runs
@@ -119,63 +52,98 @@ func (mod *moduleState) probeLimit() int {
 // against the disruption budget.
 func (p *plan) updatePlacements() {
 	for _, mod := range p.order {
-		if mod.desired == nil || mod.settled || p.invalid.modules[mod.name] {
+		if mod.desired == nil || p.invalid.modules[mod.name] {
 			continue
 		}
-		var old []placementRef
-		for _, r := range mod.placements {
-			switch _, pl := p.resolve(r); {
-			case mod.isUpdated(pl):
-			case runsInPlace(pl) && !pl.InMigration():
-				old = append(old, r)
-			case pl.DeclaredStopped():
-				p.updatePaused(mod, r)
-			}
+		all := slices.DeleteFunc(mod.rollouts(), func(mr *moduleRollout) bool {
+			return mr.changesVersion() && mod.settled
+		})
+		for _, mr := range all {
+			p.measureProgress(mr)
 		}
-		if len(old) == 0 {
-			continue
+		// The rollouts of a module take turns: the one that has waited longest chooses first.
+		slices.SortStableFunc(all, func(a, b *moduleRollout) int { return a.lastTurn().Compare(b.lastTurn()) })
+		for _, mr := range all {
+			p.advanceRollout(mr)
 		}
-		mod.progress = p.measureProgress(mod)
-		var byRank [rankDown + 1][]placementRef
-		for _, r := range old {
-			rank := p.updateRank(mod, r)
+	}
+}
+
+// lastTurn returns when the rollout last advanced.
+func (mr *moduleRollout) lastTurn() time.Time {
+	if mr.rollout == nil {
+		return time.Time{}
+	}
+	return mr.rollout.ProgressAt
+}
+
+// advanceRollout updates as many of the rollout's outdated placements as it may now.
+func (p *plan) advanceRollout(mr *moduleRollout) {
+	var byRank [rankDown + 1][]placementRef
+	for _, r := range mr.mod.placements {
+		n, pl := p.resolve(r)
+		isDue := runsInPlace(pl) || pl.Declared() && mr.reachesLeavers()
+		switch {
+		case mr.isUpdated(pl):
+		case pl.InDeclaration() && n.isConfigPaused() && p.isUrgent(mr, pl):
+			// A paused agent applies the revocation alone, so there is nothing to verify.
+			p.reportDone(mr.subjectOf(n, pl), revokedAhead, pl.Name, n.title())
+			p.applyChanges(mr, n.editPlacement(r.at))
+			n.bumpGeneration()
+		case isDue && !pl.InMigration():
+			rank := p.updateRank(mr, r)
 			byRank[rank] = append(byRank[rank], r)
+		case pl.DeclaredStopped():
+			p.updatePaused(mr, r)
 		}
-		var replace []placementRef // to be updated by starting a replacement first
-		for _, r := range slices.Concat(byRank[:]...) {
-			if n, pl := p.resolve(r); p.updatesBySurge(mod, pl) && !n.isConfigPaused() {
-				replace = append(replace, r)
-			} else {
-				p.updateInPlace(mod, r)
-			}
+	}
+	if mr.isAutomatic() {
+		// A list can change again at any time. Take the placement with the oldest list first, so that each
+		// one gets its turn.
+		slices.SortStableFunc(byRank[rankServing], func(a, b placementRef) int {
+			_, first := p.resolve(a)
+			_, second := p.resolve(b)
+			return mr.changedAt(first).Compare(mr.changedAt(second))
+		})
+	}
+	var replace []placementRef // to be updated by starting a replacement first
+	for _, r := range slices.Concat(byRank[:]...) {
+		if n, pl := p.resolve(r); p.updatesBySurge(mr, pl) && !n.isConfigPaused() {
+			replace = append(replace, r)
+		} else {
+			p.updateInPlace(mr, r)
 		}
-		if len(replace) > 0 {
-			p.classifyReplicas(mod).surgeUpdate(replace)
-		}
+	}
+	if len(replace) > 0 {
+		p.classifyReplicas(mr.mod).surgeUpdate(mr, replace)
 	}
 }
 
 // updatePaused gives the desired revision to a stopped placement, once other placements have proven
 // that revision. The placement's files and accounts stay in force while it is stopped, so their
 // update must not wait for the node to be resumed.
-func (p *plan) updatePaused(mod *moduleState, r placementRef) {
+func (p *plan) updatePaused(mr *moduleRollout, r placementRef) {
+	mod := mr.mod
 	n, pl := p.resolve(r)
 	if !pl.StopConfirmed() || !n.isReachable() || n.mustKeepModule(mod.name) {
 		return
 	}
-	if n.isConfigPaused() {
+	if n.isConfigPaused() || mr.isOnHold() {
 		return
 	}
-	// If an operator has stopped all the module's virtual machines, none can try the revision first, so do
-	// not wait for that.
-	allStopped := mod.progress.stopped == mod.progress.total && !mod.isOnHold()
-	mayUpdate := mod.mayGetDesiredRevision(n) || allStopped || p.revokesWithoutCanary(mod, pl)
-	if !mayUpdate || p.updateBlocker(n, pl, mod.desired) != nil {
+	// If no running placement can try the revision first, do not wait for that. A version is tried even so,
+	// unless an operator has stopped all the module's virtual machines.
+	c := &mr.progress
+	mayUpdate := mr.canaryPassed() || c.outdated+c.updated == 0
+	if mr.changesVersion() {
+		mayUpdate = mod.mayGetDesiredRevision(n) || c.stopped == c.total || p.revokesWithoutCanary(mod, pl)
+	}
+	if !mayUpdate || p.revisionBlocker(mr, n, pl) != nil {
 		return
 	}
-	p.reportDone(n.subjectOf(pl), updatedWhileStopped, pl.Name, n.title(), mod.target.Version)
+	p.reportDone(mr.subjectOf(n, pl), updatedWhileStopped, pl.Name, n.title(), mr.describeChange(pl))
 	pl = n.editPlacement(r.at)
-	p.setRevision(n, pl, mod.target)
+	p.setRevision(mr, n, pl)
 	n.bumpGeneration()
 	if p.runsWhileDrained(pl) { // the new version may no longer ask to be stopped on a drained node
 		p.startSuspended(mod, r)
@@ -192,15 +160,15 @@ const (
 )
 
 // updateRank returns the rank of the outdated placement r in the order of updates.
-func (p *plan) updateRank(mod *moduleState, r placementRef) int {
+func (p *plan) updateRank(mr *moduleRollout, r placementRef) int {
 	n, pl := p.resolve(r)
 	isUnproven := pl.Unverified != nil || pl.Replaces != "" && !n.isServing(r.at)
 	switch {
-	case isUnproven && !mod.isStable(pl):
+	case isUnproven && !mr.isStable(pl):
 		return rankObsolete
 	case p.isWithdrawn(pl, api.WithdrawForRestart):
 		return rankWithdrawn
-	case n.isDoubtful(r.at), n.isServing(r.at) && (n.isFailing(mod.name) || n.wasReverted(pl)):
+	case n.isDoubtful(r.at), n.isServing(r.at) && (n.isFailing(pl.Module) || n.wasReverted(pl)):
 		return rankDoubtful
 	case n.isServing(r.at):
 		return rankServing
@@ -208,47 +176,58 @@ func (p *plan) updateRank(mod *moduleState, r placementRef) int {
 	return rankDown
 }
 
-// updatesBySurge reports whether an outdated placement is updated by starting a replacement first,
-// rather than by a restart. If only a secret has changed, the placement is replaced only if a restart
-// would take the module below its minimum number of healthy placements.
-func (p *plan) updatesBySurge(mod *moduleState, pl *api.BlueprintPlacement) bool {
-	m := mod.desired
-	if !m.Surges() || mod.isForced() {
+// updatesBySurge reports whether the rollout updates placement pl by starting a replacement first, rather
+// than by a restart. For a new secret, it does so only if a restart would take the module below its minimum
+// number of healthy placements. Other inputs belong to the placement's node, or would change with it.
+func (p *plan) updatesBySurge(mr *moduleRollout, pl *api.BlueprintPlacement) bool {
+	mod, m := mr.mod, mr.mod.desired
+	if !m.Surges() || mr.isForced() {
 		return false
 	}
 	// Do not replace a placement with data if the module cannot show that another placement has a copy.
-	if mod.isUpdated(pl) || p.lacksEvidence(mod, pl) {
+	if mr.isUpdated(pl) || p.lacksEvidence(mod, pl) {
 		return false
 	}
-	return pl.Version != m.Version || mod.pace().Minimum >= m.Place.Replicas
+	if mr.changesVersion() {
+		return pl.Version != m.Version
+	}
+	changesSecret := slices.ContainsFunc(mr.rollout.Inputs, api.IsSecretInput)
+	return changesSecret && p.interrupts(mr, pl) && mod.pace().Minimum >= m.Place.Replicas
 }
 
-// updateInPlace updates a placement to the desired revision on its current node.
-func (p *plan) updateInPlace(mod *moduleState, r placementRef) {
+// updateInPlace gives a placement, on its current node, what the rollout changes.
+func (p *plan) updateInPlace(mr *moduleRollout, r placementRef) {
+	mod := mr.mod
 	n, pl := p.resolve(r)
 	if n.mustKeepPlacements() {
 		return // the node is missing or its declaration is invalid, which is already reported
 	}
+	about := mr.subjectOf(n, pl)
 	wait := func(reason string) {
-		p.reportWait(n.subjectOf(pl), updateWaits, pl.Name, n.title(), pl.Version, reason)
+		if mr.changesVersion() {
+			p.reportWait(about, updateWaits, pl.Name, n.title(), pl.Version, reason)
+		} else {
+			p.reportWait(about, inputsWait, pl.Name, n.title(), mr.describeChange(pl), reason)
+		}
 		if p.isWithdrawn(pl, api.WithdrawForRestart) {
-			mod.countChange() // it has left DNS, and keeps its slot in the batch while it waits
+			mr.countChange() // it has left DNS, and keeps its slot in the batch while it waits
 		}
 	}
-	cause, reason := p.updateWait(mod, n, r.at)
+	cause, reason := p.updateWait(mr, n, r.at)
 	if reason != "" {
 		wait(reason)
 		return
 	}
-	if reason := p.updateBlocker(n, pl, mod.desired); reason != nil {
-		p.reportRefusal(n.subjectOf(pl), nodeRejectsUpdate, pl.Name, n.title(), mod.desired.Version, reason)
+	if reason := p.revisionBlocker(mr, n, pl); reason != nil {
+		p.reportRefusal(about, nodeRejectsUpdate, pl.Name, n.title(), mr.describeChange(pl), reason)
 		return
 	}
-	s := stop{cause: cause, n: n, indexes: p.withRestartedNeighbors(n, r.at, mod.desired, mod.target.Secrets, pl.Inputs)}
-	if cause == forUpdate && !mod.isForced() && !p.isWithdrawalRunning(n, r.at, 0) {
+	s := stop{cause: cause, n: n, indexes: p.withRestartedNeighbors(n, r.at, mr.revised(pl)), forced: mr.isForced()}
+	isPaced := cause.inRollout && !mr.isForced()
+	if isPaced && !p.isWithdrawalRunning(n, r.at, 0) {
 		// Probe the node only once all other checks have passed, so that a blocked rollout causes no probes.
 		s.ready = func() string {
-			if !p.confirmResponsive(mod, n) {
+			if !p.confirmResponsive(mr, n) {
 				return "waiting for its agent to respond"
 			}
 			return ""
@@ -257,7 +236,7 @@ func (p *plan) updateInPlace(mod *moduleState, r placementRef) {
 
 	// Judge the placement's state before the restart overwrites it. A stable placement has the revision that
 	// the rollout started from.
-	isStable := mod.isStable(pl)
+	isStable := mr.isStable(pl)
 	isStableButDown := isStable && pl.Unverified != nil && !n.needsBudget(r.at)
 	hadFailed := isStableButDown && p.verificationFailure(mod.desired, n, r.at) != ""
 	// If the node had trouble even with a revision that is known to work, a failure after this update is more
@@ -268,15 +247,16 @@ func (p *plan) updateInPlace(mod *moduleState, r placementRef) {
 	hadTrouble := n.wasReverted(pl) || failsWithRevision
 	revisionWasNotAtFault := isStable || pl.Unverified == nil || pl.Unverified.AlreadyFailing
 	blamesNode := hadTrouble && revisionWasNotAtFault
+	dependents, earlier := p.findDependents(n, s.indexes), pl.Unverified
 	if w := p.requestStop(s); w.reason != "" {
 		wait(w.reason)
 		return
 	}
 	pl = n.editPlacement(r.at)
-	if pl.Version == mod.target.Version {
-		p.reportDone(n.subjectOf(pl), restartedForSecret, pl.Name, n.title())
+	if mr.changesVersion() && pl.Version != mod.target {
+		p.reportDone(about, placementUpdated, pl.Name, n.title(), mod.target, pl.Version)
 	} else {
-		p.reportDone(n.subjectOf(pl), placementUpdated, pl.Name, n.title(), mod.desired.Version, pl.Version)
+		p.reportDone(about, inputsUpdated, pl.Name, n.title(), mr.describeChange(pl))
 	}
 	// The start of a placement that was not working does not count as a restart. A reserved placement keeps its
 	// verification, because only that shows whether it has ever been up, and so whether it has data.
@@ -287,25 +267,94 @@ func (p *plan) updateInPlace(mod *moduleState, r placementRef) {
 	if blamesNode {
 		markAlreadyFailing(pl)
 	}
-	p.setRevision(n, pl, mod.target)
+	p.setRevision(mr, n, pl)
+	pl.Dependents = dependents
+	mr.claimVerification(pl, earlier)
 	if n.isReachable() {
-		mod.countChange()
-		if mod.wasNotWorking(n, pl) {
-			mod.progress.down++
+		mr.countChange()
+		if mr.wasNotWorking(n, pl) {
+			mr.progress.down++
 		}
 	}
 }
 
-// setRevision gives pl another module version and secrets, and updates the free capacity of its node n.
-// pl must come from editPlacement, so that it is not shared with the previous blueprint.
-func (p *plan) setRevision(n *node, pl *api.BlueprintPlacement, to api.Revision) {
-	if old := p.versionOf(pl); old != nil && p.capacityComputed {
-		n.free = n.free.Plus(old.Demand()).Minus(p.versions[versionKey{pl.Module, to.Version}].Demand())
+// claimVerification records that the verification of pl, which the rollout has just changed, is about that
+// change. earlier is the verification that this has interrupted, or nil. Whatever it was about remains to be
+// verified.
+func (mr *moduleRollout) claimVerification(pl *api.BlueprintPlacement, earlier *api.Verification) {
+	v := *pl.Unverified
+	switch {
+	case mr.rollout == nil:
+	case earlier == nil:
+		v.Rollouts = []string{mr.rollout.ID}
+	case len(earlier.Rollouts) > 0:
+		v.Rollouts = []string{mr.rollout.ID}
+		for _, id := range earlier.Rollouts {
+			// A rollout that is gone may have left its version to the module's next rollout.
+			if other := cmp.Or(mr.mod.findRollout(id), &mr.mod.moduleRollout).rollout; other != nil {
+				v.Rollouts = append(v.Rollouts, other.ID)
+			}
+		}
+		v.Rollouts = slices.Compact(slices.Sorted(slices.Values(v.Rollouts)))
 	}
-	if to.Version > pl.Version {
+	pl.Unverified = &v
+}
+
+// revised returns a copy of pl with everything that the rollout changes.
+func (mr *moduleRollout) revised(pl *api.BlueprintPlacement) *api.BlueprintPlacement {
+	next := *pl
+	if mr.changesVersion() {
+		next.Version = mr.mod.target
+	}
+	mr.setInputs(&next, api.InputChange.Target)
+	return &next
+}
+
+// setInputs gives pl the given value of each input that the rollout changes.
+func (mr *moduleRollout) setInputs(pl *api.BlueprintPlacement, valueOf func(api.InputChange) string) {
+	for _, c := range pl.Changes {
+		if mr.owns(c) {
+			pl.SetInput(c.Name, valueOf(c))
+		}
+	}
+}
+
+// describeChange names what the rollout changes on pl, as in "version 3" or "the new value workers".
+func (mr *moduleRollout) describeChange(pl *api.BlueprintPlacement) string {
+	if mr.changesVersion() {
+		return fmt.Sprintf("version %d", mr.mod.target)
+	}
+	var names []string
+	for _, c := range pl.Changes {
+		if mr.owns(c) {
+			names = append(names, c.Name)
+		}
+	}
+	if mr.rollout.RollbackOf != "" {
+		return "the earlier " + api.DescribeInputs(names)
+	}
+	return "the new " + api.DescribeInputs(names)
+}
+
+// setRevision gives pl, a placement of node n, everything that the rollout changes. pl must come from
+// editPlacement, so that it is not shared with the previous blueprint.
+func (p *plan) setRevision(mr *moduleRollout, n *node, pl *api.BlueprintPlacement) {
+	if mr.changesVersion() {
+		p.setVersion(n, pl, mr.mod.target)
+	}
+	p.applyChanges(mr, pl)
+}
+
+// setVersion gives pl another module version, and updates the free capacity of its node n. pl must come
+// from editPlacement.
+func (p *plan) setVersion(n *node, pl *api.BlueprintPlacement, version int64) {
+	if old := p.versionOf(pl); old != nil && p.capacityComputed {
+		n.free = n.free.Plus(old.Demand()).Minus(p.versions[versionKey{pl.Module, version}].Demand())
+	}
+	if version > pl.Version {
 		pl.Revocations = nil // the newer version says what access the placement has
 	}
-	pl.Version, pl.Secrets = to.Version, to.Secrets
+	pl.Version = version
 }
 
 // mayNeedPeers reports whether the placements of m may need each other to become
@@ -315,90 +364,18 @@ func (p *plan) mayNeedPeers(m *module.Module) bool {
 	return len(m.Place.Pinned) > 0 || hasStatefulReplicas || p.inputsOf(m).usesPeers
 }
 
-// updateWait returns why the node's placement at the given index must wait for its update. If it
-// need not wait, the reason is "", and the result is the cause with which to request its restart.
-func (p *plan) updateWait(mod *moduleState, n *node, at int) (stopCause, string) {
-	pl := &n.planned.Placements[at]
-	// A placement that an unwanted revision has left broken is repaired outside the batches and the
-	// budget, once the canary has passed. If no member of a cluster is serving, a canary could not come
-	// up alone, so all members are repaired at once, except those that may yet come up as they are.
-	isBroken := pl.Unverified != nil && !mod.isStable(pl) && !n.needsBudget(at)
-	repairs := false
-	if isBroken && !mod.isOnHold() {
-		clusterIsDown := mod.progress.serving == 0 && n.isReachable() && p.mayNeedPeers(mod.desired)
-		repairs = mod.canaryPassed() || clusterIsDown && !p.mayYetCatchUp(mod, n, at)
+// revisionBlocker returns why the rollout cannot change placement pl on node n, or nil.
+func (p *plan) revisionBlocker(mr *moduleRollout, n *node, pl *api.BlueprintPlacement) rejection {
+	if variables, data := movedData(pl, p.versionOf(pl), mr.revised(pl).Inputs); len(variables) > 0 && !pl.AbandonedPath {
+		return inputMovesData.with(data)
 	}
-	switch reason := p.deferReason(n, pl); {
-	case repairs && !n.isUnapproved() && n.input.Disconnected:
-		return forRepair, "" // update it now, so that the node does not reconnect to the failed version
-	case reason != "":
-		return forUpdate, reason
-	case n.input.Held:
-		// The node is on hold because it runs a declaration that the database lost. It answers no probes and
-		// applies nothing, so skip the batches. The hold ends once the blueprint matches what the node runs,
-		// which may take several updates.
-		return forRepair, mod.holdReason()
-	case repairs:
-		return forRepair, ""
-	case mod.isForced():
-	case mod.updateSlots() <= 0:
-		return forUpdate, mod.paceReason()
-	case mod.awaitsWorkingCanary() && p.updateRank(mod, placementRef{n.index, at}) >= rankDoubtful:
-		return forUpdate, "waiting for a healthy placement to become the canary"
+	if mr.changesVersion() {
+		return p.updateBlocker(n, pl, mr.mod.desired)
 	}
-	return forUpdate, ""
-}
-
-// mayYetCatchUp reports whether the node's unverified placement at the given index is healthy, and still
-// has time to catch up with its peers.
-func (p *plan) mayYetCatchUp(mod *moduleState, n *node, at int) bool {
-	seen := n.currentReport(at)
-	return seen != nil && seen.Healthy && p.verificationFailure(mod.desired, n, at) == ""
-}
-
-// newPlacementWait returns why node n must wait for its first placement of a module, or
-// "". In its first rollout, a module normally goes to a few nodes as a trial (the canary), and then to
-// all the others at once, unless the module asks for batches.
-func (p *plan) newPlacementWait(mod *moduleState, n *node) string {
-	m := mod.desired
-	switch {
-	case !mod.isRollingOut() || mod.startVersion != m || mod.isForced():
-		return ""
-	case n.input.Held:
-		return mod.holdReason()
-	case mod.rollout.From.Version == 0: // the module's first rollout, which is paced below
-	case !n.isReachable() && p.changesWorkload(mod): // the revision may have failed by the time the node returns
-		return "its node is disconnected"
-	default:
-		return ""
+	if n.mustKeepModule(pl.Module) {
+		return rendersInvalid
 	}
-	batched := m.Rollout.Batch != "" || m.IsConfirmed()
-	hasCanary := batched || m.Rollout.Canary != nil
-	if !hasCanary {
-		// By default, the members of a cluster start together, because a canary could not come up alone.
-		hasCanary = p.minHealthy(m) > 0 && !p.mayNeedPeers(m)
-	}
-	goesToAll := mod.canaryPassed() && !batched
-	switch {
-	case mod.isOnHold() && (mod.rollout.State == api.RolloutPaused || !goesToAll):
-		return mod.holdReason()
-	case !hasCanary, goesToAll && n.isReachable():
-		return ""
-	case !n.isReachable():
-		return "its node is disconnected"
-	case mod.updateSlots() <= 0:
-		return mod.paceReason()
-	case !mod.canaryPassed() && mod.progress.outdated > 0 && !mod.mayLackSpare():
-		// A corrected version is tried first on a node that has the failed version.
-		return mod.paceReason()
-	case mod.progress.failed > 0 && !mod.canaryPassed():
-		return "the placement that failed before is the canary"
-	case mod.awaitsWorkingCanary() && n.isFailing(mod.name):
-		return "waiting for a node whose other placements work to become the canary"
-	case !p.confirmResponsive(mod, n):
-		return "waiting for its agent to respond"
-	}
-	return ""
+	return nil
 }
 
 // removeUnselected removes placement r, which its module no longer selects by labels or by name. It

@@ -1,8 +1,10 @@
 package planner
 
 import (
+	"cmp"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"muster.internal/api"
@@ -13,15 +15,16 @@ import (
 
 // moduleInputs describes what the templates of one module version depend on.
 type moduleInputs struct {
-	pinned         []string // variables whose change restarts a placement, as keys of BlueprintPlacement.Inputs
-	secrets        []string // secrets whose change restarts a placement
-	nodeVariables  []string // the node labels and values that the templates use
-	requiredLabels []string
-	usesPeers      bool
-	usesAdmitted   bool
-	usesHostname   bool
-	usesAddress    bool
-	usesFirst      bool
+	// pinned names the inputs that only a rollout changes, sorted; see api.InputChange.Name. interrupting names
+	// those among them whose change needs room in the disruption budget.
+	pinned, interrupting []string
+	lists                []string // the groups, such as "peers" or a module's name, whose placements the templates list
+	requiredLabels       []string
+	usesPeers            bool
+	usesAdmitted         bool
+	usesHostname         bool
+	usesAddress          bool
+	usesFirst            bool
 
 	version  module.Module      // the version that is described
 	occupies []module.Occupancy // nil until occupancies is called
@@ -55,21 +58,41 @@ func (inputs *moduleInputs) occupancies() []module.Occupancy {
 func findInputs(m module.Module, neighbors []resource.Resource) *moduleInputs {
 	inputs := &moduleInputs{requiredLabels: m.RequiredLabels(), version: m}
 	variables, secrets := m.RestartInputs(neighbors...)
+	stopping := m.StoppingInputs(neighbors...)
 	for _, name := range variables {
-		inputs.pinned = append(inputs.pinned, blueprint.InputKey(name))
+		key := blueprint.InputKey(name)
+		inputs.pinned = append(inputs.pinned, key)
+		// The reload of a list needs no budget. A cluster at its minimum could otherwise admit no new member.
+		if !api.IsListInput(key) || slices.Contains(stopping, name) {
+			inputs.interrupting = append(inputs.interrupting, key)
+		}
 	}
-	inputs.pinned, inputs.secrets = slices.Compact(inputs.pinned), secrets
 	for _, name := range m.Names() {
 		if module.IsNodeVariable(name) {
-			inputs.nodeVariables = append(inputs.nodeVariables, name)
+			inputs.pinned = append(inputs.pinned, name)
 		}
 		inputs.usesHostname = inputs.usesHostname || name == "node.hostname"
 		inputs.usesAddress = inputs.usesAddress || name == "node.address"
 		inputs.usesFirst = inputs.usesFirst || name == "placement.first"
 		group := blueprint.InputKey(name)
+		if group != name {
+			inputs.lists = append(inputs.lists, group)
+		}
 		inputs.usesAdmitted = inputs.usesAdmitted || group == module.Admitted
 		inputs.usesPeers = inputs.usesPeers || group == module.Peers || group == m.Name
 	}
+	// The members of a cluster must agree on their secrets, so they all get one at once, unless it restarts them.
+	isCluster := inputs.usesPeers || m.Copies() > 1 && (m.HoldsData() || m.Database != nil)
+	for _, name := range m.Secrets() {
+		interrupts := slices.Contains(secrets, name)
+		if interrupts {
+			inputs.interrupting = append(inputs.interrupting, resource.SecretPrefix+name)
+		}
+		if interrupts || !isCluster {
+			inputs.pinned = append(inputs.pinned, resource.SecretPrefix+name)
+		}
+	}
+	inputs.pinned = slices.Compact(slices.Sorted(slices.Values(inputs.pinned)))
 	return inputs
 }
 
@@ -90,82 +113,6 @@ func (inputs *moduleInputs) missingVariable(n *node) rejection {
 	return nil
 }
 
-// updateVariables copies the labels and values that each node's placements use into
-// the blueprint. If a change needs no restart of a placement, the node gets a new declaration at once.
-func (p *plan) updateVariables() {
-	used := false
-	for _, m := range p.versions {
-		used = used || len(p.inputsOf(m).nodeVariables) > 0
-	}
-	for i := range p.nodes {
-		n := &p.nodes[i]
-		hasVariables := used || n.planned.Variables != nil
-		if !hasVariables || n.mustKeepPlacements() || n.hasLeftFleet() {
-			continue
-		}
-		variables, redeclare := p.nodeVariables(n)
-		if maps.Equal(variables, n.planned.Variables) {
-			continue
-		}
-		if !n.changed {
-			p.reportDone(subject{node: n.planned.ID}, nodeVariablesChanged, n.title())
-		}
-		n.planned.Variables = variables
-		n.changed = true
-		if redeclare {
-			n.bumpGeneration()
-		}
-	}
-}
-
-// nodeVariables returns the current values of the labels and values that the node's placements use.
-// The result redeclare is true if a value has changed that needs no restart, so that the node should get
-// a new declaration now; refreshInputs handles the changes that restart a placement. A deleted label that
-// a placement requires keeps its last value until that placement is gone.
-func (p *plan) nodeVariables(n *node) (variables map[string]string, redeclare bool) {
-	required := map[string]bool{} // by variable name
-	for at := range n.planned.Placements {
-		inputs := p.inputsInUse(&n.planned.Placements[at])
-		if inputs == nil {
-			continue
-		}
-		for _, name := range inputs.nodeVariables {
-			label, isLabel := strings.CutPrefix(name, module.LabelPrefix)
-			if isLabel && slices.Contains(inputs.requiredLabels, label) {
-				required[name] = true
-			}
-		}
-	}
-	for at := range n.planned.Placements {
-		pl := &n.planned.Placements[at]
-		inputs := p.inputsInUse(pl)
-		if inputs == nil {
-			continue
-		}
-		for _, name := range inputs.nodeVariables {
-			value := n.input.Values[strings.TrimPrefix(name, module.ValuePrefix)]
-			label, isLabel := strings.CutPrefix(name, module.LabelPrefix)
-			if isLabel {
-				value = n.input.Labels[label]
-			}
-			if value == "" && required[name] {
-				value = n.planned.Variables[name]
-				p.reportNote(n.subjectOf(pl), deletedLabelKept, pl.Name, n.title(), label)
-			}
-			if value != n.planned.Variables[name] && pl.InDeclaration() && !slices.Contains(inputs.pinned, name) {
-				redeclare = true
-			}
-			if value != "" {
-				if variables == nil {
-					variables = map[string]string{}
-				}
-				variables[name] = value
-			}
-		}
-	}
-	return variables, redeclare
-}
-
 // retireFirst ends a first replica's permission to start without data, once it has been up. A replica that
 // later loses its data would otherwise found a second cluster beside the real one.
 func (p *plan) retireFirst(n *node, at int) {
@@ -178,7 +125,7 @@ func (p *plan) retireFirst(n *node, at int) {
 		return
 	}
 	n.editPlacement(at).First = false
-	if !slices.Contains(inputs.pinned, "placement.first") { // otherwise refreshInputs restarts it, within the budget
+	if !slices.Contains(inputs.pinned, "placement.first") { // otherwise a rollout restarts it, within the budget
 		n.bumpGeneration()
 	}
 	p.reportDone(n.subjectOf(pl), firstRetired, pl.Name, n.title())
@@ -194,152 +141,51 @@ func (p *plan) inputsInUse(pl *api.BlueprintPlacement) *moduleInputs {
 	return p.inputsOf(m)
 }
 
-// refreshInputs updates each placement's Inputs: its stored values of the template variables whose
-// change requires a restart. Because of those restarts, it works within the disruption budget and one
-// batch at a time. It runs last in a plan, because some variables list other placements, and those
-// lists must be final.
-func (p *plan) refreshInputs() {
-	pinning := map[string]bool{} // by module name: some version of the module has such variables
-	for v, m := range p.versions {
-		pinning[v.name] = pinning[v.name] || len(p.inputsOf(m).pinned) > 0
+// desiredInput returns the value that placement pl, on node n, should have for the named input; see
+// api.InputChange.Name. The value of a list of placements is its digest.
+func (p *plan) desiredInput(n *node, pl *api.BlueprintPlacement, name string) string {
+	if secret, isSecret := strings.CutPrefix(name, resource.SecretPrefix); isSecret {
+		return strconv.FormatInt(p.input.Secrets[secret], 10)
 	}
-	for _, name := range sortedKeys(pinning) {
-		mod := p.moduleStates[name]
-		if mod == nil {
-			continue
-		}
-		hasInputs := func(r placementRef) bool {
-			_, pl := p.resolve(r)
-			return len(pl.Inputs) > 0 && pl.InDeclaration()
-		}
-		if !pinning[name] && !slices.ContainsFunc(mod.placements, hasInputs) {
-			continue
-		}
-		restarting := 0
-		for _, r := range mod.placements {
-			n, pl := p.resolve(r)
-			isRestarting := isUnverifiedRestart(pl) || p.isWithdrawn(pl, api.WithdrawForRestart)
-			if !pl.Declared() || !isRestarting || n.isConfigPaused() {
-				continue
-			}
-			// A restart on a disconnected node still counts toward the batch if the restart may have
-			// disconnected the node, for example by setting a wrong gateway.
-			mayDisconnect := mod.desired != nil && mod.desired.IsConfirmed()
-			isDisconnected := !n.isUnapproved() && n.input.Disconnected
-			if n.isReachable() || isDisconnected && mayDisconnect {
-				restarting++
-			}
-		}
-		for _, r := range mod.placements {
-			p.refreshPlacement(mod, r, &restarting)
+	if label, isLabel := strings.CutPrefix(name, module.LabelPrefix); isLabel && n.input.Labels[label] == "" {
+		// A deleted label that the placement requires keeps its last value until the placement is gone.
+		if slices.Contains(p.inputsInUse(pl).requiredLabels, label) {
+			p.reportNote(n.subjectOf(pl), deletedLabelKept, pl.Name, n.title(), label)
+			return cmp.Or(pl.Inputs[name], n.planned.Variables[name])
 		}
 	}
-}
-
-// refreshPlacement gives placement r the current values of the template variables whose change
-// requires a restart, and restarts it, or reports what the restart waits for. *restarting counts the
-// module's placements in the current batch of restarts, and is incremented if r joins them.
-func (p *plan) refreshPlacement(mod *moduleState, r placementRef, restarting *int) {
-	n, pl := p.resolve(r)
-	m := p.versionOf(pl)
-	if m == nil || !pl.InDeclaration() {
-		return
-	}
-	inputs := p.currentInputs(n, pl, m)
-	// Keep the old value of any variable whose change would give the placement's data another path,
-	// unless an operator has allowed that.
-	p.keepDataPath(r, inputs)
 	switch {
-	case maps.Equal(inputs, pl.Inputs):
-		return
-	case pl.Since == n.newGeneration: // it starts in this plan anyway
-		setInputs(n.editPlacement(r.at), inputs)
-		return
-	case pl.DeclaredStopped() && n.newGeneration > 0 && !n.mustKeepPlacements():
-		// The node gets a new declaration anyway, and a stopped placement needs no restart. The placement
-		// may also have just received a module version whose Inputs have other keys.
-		setInputs(n.editPlacement(r.at), inputs)
-		return
-	case pl.DeclaredStopped(), n.mustKeepPlacements(), mod.desired == nil, pl.InMigration():
-		return
+	case module.IsNodeVariable(name):
+		return n.variable(name)
+	case name == "node.address" && n.planned.Address == "" && p.versionOf(pl).HasNetwork():
+		return n.input.Loopback // a simulated node has only a loopback address
+	case name == "node.address":
+		return n.planned.Address
+	case name == "node.hostname":
+		return n.planned.Hostname
+	case name == "placement.first":
+		return resource.YesNo(pl.First)
+	case name == module.Admitted:
+		return p.admittedDigest(pl.Module)
 	}
-	changed := ""
-	for _, name := range sortedKeys(inputs) {
-		if old, wasPinned := pl.Inputs[name]; wasPinned && inputs[name] != old {
-			changed += ", " + name
-		}
-	}
-	if changed == "" {
-		// Only the set of variables differs, because a neighbor has come or gone, or musterd was upgraded.
-		// The placement already runs with the current value of each new one.
-		n.editPlacement(r.at).Inputs = inputs
-		n.bumpGeneration()
-		p.reportDone(n.subjectOf(pl), inputsRecorded, pl.Name, n.title())
-		return
-	}
-	changed = strings.TrimPrefix(changed, ", ")
-	needsSlot := n.needsBudget(r.at) && !isUnverifiedRestart(pl) && !p.isWithdrawn(pl, api.WithdrawForRestart)
-	cause, w := forUpdate, stopWait{}
-	switch {
-	case n.input.Paused:
-		w.reason = configPausedReason
-	case n.input.Held: // the node receives no declarations for now, so the change disrupts nothing
-		cause = forRepair
-	case !n.isReachable():
-		w.reason = "its node is unreachable"
-	case !mod.isForced() && needsSlot && *restarting >= mod.batchSize():
-		w.reason = "waiting for restarted placements to be verified"
-	}
-	if w.reason == "" {
-		w = p.requestStop(stop{cause: cause, n: n, indexes: p.withRestartedNeighbors(n, r.at, m, pl.Secrets, inputs)})
-	}
-	// The placement joins the batch if its restart proceeds, or only waits for its removal from DNS.
-	if needsSlot && (w.reason == "" || w.withdrawing) {
-		*restarting++
-	}
-	if w.reason != "" {
-		p.reportWait(n.subjectOf(pl), variableRestartWaits, pl.Name, n.title(), changed, w.reason)
-		return
-	}
-	setInputs(n.editPlacement(r.at), inputs)
-	p.reportDone(n.subjectOf(pl), restartedForVariable, pl.Name, n.title(), changed)
+	p.indexMembers()
+	return p.groupDigest(blueprint.MembersKey(p.members, name, pl.Module))
 }
 
-// setInputs sets pl.Inputs; pl must come from editPlacement. It also clears AbandonedPath, an
-// operator's permission to change the path of the placement's data, which is valid for one change.
-func setInputs(pl *api.BlueprintPlacement, inputs map[string]string) {
-	pl.Inputs, pl.AbandonedPath = inputs, false
+// variable returns the label or value of the node that a template variable names, or "".
+func (n *node) variable(name string) string {
+	if label, isLabel := strings.CutPrefix(name, module.LabelPrefix); isLabel {
+		return n.input.Labels[label]
+	}
+	return n.input.Values[strings.TrimPrefix(name, module.ValuePrefix)]
 }
 
-// currentInputs returns the current values, on node n, of the template variables whose change restarts
-// a placement of m. The value of a variable that lists placements is a digest of the list.
-func (p *plan) currentInputs(n *node, pl *api.BlueprintPlacement, m *module.Module) map[string]string {
-	pinned := p.inputsOf(m).pinned
-	if len(pinned) == 0 {
-		return nil
+// membersOf returns the list of placements that has the given digest.
+func (p *plan) membersOf(digest string) []api.GroupMember {
+	if members, isNew := p.groups[digest]; isNew || p.input.Parent == nil {
+		return members
 	}
-	inputs := make(map[string]string, len(pinned))
-	for _, name := range pinned {
-		switch {
-		case name == "node.address" && n.planned.Address == "" && m.HasNetwork(): // a simulated node has only a loopback address
-			inputs[name] = n.input.Loopback
-		case name == "node.address":
-			inputs[name] = n.planned.Address
-		case name == "node.hostname":
-			inputs[name] = n.planned.Hostname
-		case name == "placement.first":
-			inputs[name] = resource.YesNo(pl.First)
-		case module.IsNodeVariable(name):
-			inputs[name] = n.planned.Variables[name]
-		case name == module.Peers:
-			inputs[name] = p.groupDigest(m.Name)
-		case name == module.Admitted:
-			inputs[name] = p.admittedDigest(m.Name)
-		default:
-			inputs[name] = p.groupDigest(name)
-		}
-	}
-	return inputs
+	return p.input.Parent.Groups[digest]
 }
 
 // groupDigest returns a digest of the placements that are now in the named group. A group is a list

@@ -65,6 +65,7 @@ func (p *plan) newVerification(n *node, isRestart bool) *api.Verification {
 // index, which then has to be verified. It returns the writable placement.
 func (p *plan) restartPlacement(n *node, at int) *api.BlueprintPlacement {
 	pl := &n.planned.Placements[at]
+	earlier := pl.Unverified
 	restarted := n.needsBudget(at) || pl.IsSuspendedAfterStart() || isUnverifiedRestart(pl)
 	// Call markDown before clearing the placement's withdrawal from DNS. The withdrawal has already removed
 	// the placement from the module's count of reliable placements, and markDown must not remove it again.
@@ -76,12 +77,18 @@ func (p *plan) restartPlacement(n *node, at int) *api.BlueprintPlacement {
 	pl.Since = n.bumpGeneration()
 	pl.Unverified = p.newVerification(n, restarted)
 	pl.Flaps = nil
+	if earlier == nil {
+		pl.Dependents = nil // they were recorded for a change that is verified
+	} else if earlier.Rollouts != nil {
+		pl.Unverified = new(*pl.Unverified)
+		pl.Unverified.Rollouts = earlier.Rollouts
+	}
 	return pl
 }
 
 // verifyPlacement advances the verification of the node's placement at the given index, which is
 // declared as running. The placement is verified once a probe shows that it has been healthy for the
-// minimum time without interruption.
+// minimum time without interruption, together with its dependents.
 func (p *plan) verifyPlacement(n *node, at int) {
 	pl := &n.planned.Placements[at]
 	m := p.versionOf(pl)
@@ -119,8 +126,9 @@ func (p *plan) verifyPlacement(n *node, at int) {
 	// module sets no minimum healthy time, a placement that is up is verified at once.
 	v := *pl.Unverified
 	now, period := p.input.CreatedAt, p.minHealthy(m)
-	needsTime := !n.up[at] || period > 0
-	resumes := v.StartedAt.IsZero() || n.up[at] && isNewHealthyPeriod(&v, n.input.Seen.findPlacement(pl.ID, at))
+	seen, isUp := p.healthWithDependents(n, at)
+	needsTime := !isUp || period > 0
+	resumes := v.StartedAt.IsZero() || isUp && isNewHealthyPeriod(&v, &seen)
 	if resumes && needsTime && p.isDamped(pl) {
 		p.reportWait(n.subjectOf(pl), verificationAwaitsCalm, pl.Name, n.title(), describeFlaps(pl.Flaps))
 		return
@@ -130,10 +138,9 @@ func (p *plan) verifyPlacement(n *node, at int) {
 		n.editPlacement(at).Unverified = new(v)
 		p.reportDone(n.subjectOf(pl), startingAfterReconnect, pl.Name, n.title())
 	}
-	if !n.up[at] {
+	if !isUp {
 		return
 	}
-	seen := n.input.Seen.findPlacement(pl.ID, at)
 	due := v.HealthyAt.Add(period)
 	switch {
 	case period == 0 || p.input.previewSkipsWaits:
@@ -144,7 +151,7 @@ func (p *plan) verifyPlacement(n *node, at int) {
 			p.reportDone(n.subjectOf(pl), placementVerified, pl.Name, n.title())
 		}
 		return
-	case isNewHealthyPeriod(&v, seen):
+	case isNewHealthyPeriod(&v, &seen):
 		if !v.HealthyAt.IsZero() {
 			v.Interruptions++
 			// Do not count the flap again if the placement's removal from DNS has already counted it.
@@ -253,6 +260,8 @@ func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 	case n.isLocked(at):
 	case seen != nil && !seen.Healthy && !v.HealthyAt.IsZero():
 		return "it became unhealthy" + reasonSuffix(seen.Reason)
+	case p.dependentFailure(n, at, deadline) != "":
+		return p.dependentFailure(n, at, deadline)
 	case v.Interruptions >= maxInterruptions:
 		return fmt.Sprintf("it restarted or failed its check %d times", v.Interruptions)
 	case seen != nil && seen.Failing && p.hasMissed(v.StartedAt, deadline+p.minHealthy(m)):

@@ -36,6 +36,7 @@ type WhatIf struct {
 	MACs            []string          // for WhatIfUnserve: the MACs of the boot records to decommission
 	Secret          string            // the name of a secret that gets a new value
 	Release         string            // the ID of a placement whose data is given up
+	Undo            string            // the ID of a rollout of inputs that is undone
 	// Request is made for each placement whose ID is in Placements. It takes the place of Event.
 	Request    api.PlacementRequest
 	Placements []string
@@ -54,7 +55,7 @@ const (
 // IsZero reports whether w names nothing that it could change.
 func (w WhatIf) IsZero() bool {
 	targets := len(w.Nodes) + len(w.Machines) + len(w.Disks) + len(w.Placements) + len(w.AddModules) + len(w.RemoveModules)
-	return targets == 0 && w.Secret == "" && w.Release == ""
+	return targets == 0 && w.Secret+w.Release+w.Undo == ""
 }
 
 // Reboots reports whether w reboots its nodes. A patch rollout has the event WhatIfReboot too, but does
@@ -103,6 +104,7 @@ func Merge(all []WhatIf) (w WhatIf, err error) {
 		w.MACs = append(w.MACs, other.MACs...)
 		w.AbandonData = append(w.AbandonData, other.AbandonData...)
 		w.Patch, w.Window = cmp.Or(w.Patch, other.Patch), cmp.Or(w.Window, other.Window)
+		w.Undo = cmp.Or(w.Undo, other.Undo)
 		if w.Labels == nil && other.Labels != nil {
 			w.Labels = map[string]api.LabelChange{}
 		}
@@ -158,6 +160,15 @@ func Assume(in *Input, w WhatIf) error {
 			return api.Problemf(api.CodeNotFound, "module %.64q has no desired version", name)
 		}
 		in.Modules = slices.DeleteFunc(slices.Clone(in.Modules), func(m module.Module) bool { return m.Name == name })
+	}
+	if w.Undo != "" && in.Parent != nil {
+		in.Parent = new(*in.Parent)
+		in.Parent.Rollouts = slices.Clone(in.Parent.Rollouts)
+		for i := range in.Parent.Rollouts {
+			if r := &in.Parent.Rollouts[i]; r.ID == w.Undo {
+				r.State = api.RolloutRolledBack
+			}
+		}
 	}
 	if w.Secret != "" {
 		in.Secrets = maps.Collect(maps.All(in.Secrets)) // a copy that is never nil

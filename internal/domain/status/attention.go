@@ -326,7 +326,7 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	for _, r := range f.Rollouts {
 		if kind := rolloutAttention[r.State]; kind != "" {
 			message := string(r.State) + ": " + r.Reason + work.RolloutExit(&r).Suffix()
-			l.add(kind, newSubject(r.Title(), api.RefRollout, r.ID), message, "rollout status "+cmp.Or(r.Module, r.ID))
+			l.add(kind, newSubject(r.Title(), api.RefRollout, r.ID), message, "rollout status "+r.Ref())
 		}
 	}
 	f.checkUnreached(&l)

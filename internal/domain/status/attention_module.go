@@ -46,14 +46,19 @@ func (f *Fleet) checkUnreached(l *itemList) {
 	}
 }
 
-// checkRollbacks adds an item for each module that was rolled back to an older version. The item stays until an
-// operator selects that version or adds a new one.
+// checkRollbacks adds an item for each module that was rolled back to an older version or to earlier inputs. The
+// item stays until an operator selects that version, or makes another change.
 func (f *Fleet) checkRollbacks(l *itemList) {
 	if f.Target == nil {
 		return
 	}
 	for i := range f.Target.Rollouts {
 		r := &f.Target.Rollouts[i]
+		if r.WithholdsInputs() {
+			message := fmt.Sprintf("the change of %s was rolled back: %s; correct it, or try it again with muster rollout resume %s",
+				api.DescribeInputs(r.Inputs), r.RollbackReason, r.ID)
+			l.add(api.AttentionModuleRolledBack, moduleSubject(r.Module), message, "rollout ls "+r.Module)
+		}
 		u := r.Undone
 		if u == nil || !u.Unaccepted || r.To.Version >= u.Version {
 			continue

@@ -370,6 +370,9 @@ func (s *Snapshot) summarize(limit int) api.FleetStatus {
 		out.Booters[f.booterStatus(&f.Booters[i])]++
 	}
 	for _, r := range f.Rollouts {
+		if r.Automatic && r.State == api.RolloutProgressing {
+			continue // it needs nobody, and one may follow each failure of a node
+		}
 		out.RolloutTotals[string(r.State)]++
 		if len(out.Rollouts) < limit {
 			r.Nodes, r.Deferred = nil, nil // these lists are omitted, because they grow with the fleet

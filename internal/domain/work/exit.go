@@ -2,6 +2,7 @@ package work
 
 import (
 	"cmp"
+	"fmt"
 	"time"
 
 	"muster.internal/api"
@@ -183,10 +184,7 @@ func PhaseExit(p *api.BlueprintPlacement, nodeRef string, isNew bool) Exit {
 
 // RolloutExit returns the command that continues or abandons a waiting rollout, depending on its state.
 func RolloutExit(r *api.Rollout) Exit {
-	ref := r.ID
-	if r.Module != "" {
-		ref = r.Module
-	}
+	ref := r.Ref()
 	switch {
 	case r.State.Ended():
 		return Exit{}
@@ -196,8 +194,26 @@ func RolloutExit(r *api.Rollout) Exit {
 		return Exit{"once the cause is fixed", "rollout resume " + ref}
 	case r.Kind == api.RolloutModule && r.From.Version == 0:
 		return ModuleExit(r.Module)
-	case r.Kind == api.RolloutModule && r.From.Version == r.To.Version: // there is no version to return to
+	case r.Module != "" && !r.CanBeUndone():
 		return Exit{"to override the disruption budget", "rollout resume " + ref + " --force --reason REASON"}
 	}
 	return Exit{"to abandon the rollout", "rollout undo " + ref}
+}
+
+// HaltAdvice returns what an operator can do about the halted rollout of a module.
+func HaltAdvice(r *api.Rollout) string {
+	correct, undo := "add a corrected version", "rollout undo "+r.Ref()
+	switch {
+	case r.Automatic:
+		correct = "it continues when that placement recovers or the list changes"
+	case r.Kind == api.RolloutInputs:
+		correct = "correct the " + api.DescribeInputs(r.Inputs)
+	case r.From.Version == 0: // there is no version to return to
+		return fmt.Sprintf(`%s, or run "muster rollout resume %s" or "muster module rm %[2]s"`, correct, r.Module)
+	}
+	advice := fmt.Sprintf(`%s, or run "muster rollout resume %s"`, correct, r.Ref())
+	if r.CanBeUndone() {
+		advice += fmt.Sprintf(` or "muster %s"`, undo)
+	}
+	return advice
 }

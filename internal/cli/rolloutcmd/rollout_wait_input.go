@@ -1,0 +1,106 @@
+package rolloutcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// maxFilterNodes is how many IDs fit into api.RolloutFilter.Nodes.
+const maxFilterNodes = 100
+
+// WaitForInputs returns the condition that the placements on the given nodes have the current values of the
+// named inputs, and are verified with them; see api.RolloutFilter.Inputs. Without nodes, all placements count.
+// The condition fails as WaitForModules does, and also if such a value was rolled back earlier.
+func WaitForInputs(a *cmdutil.App, f api.Fleet, inputs []string, nodeIDs ...string) cmdutil.Condition {
+	filter := api.RolloutFilter{Inputs: strings.Join(inputs, ",")}
+	if len(nodeIDs) <= maxFilterNodes {
+		filter.Nodes = strings.Join(nodeIDs, ",")
+	}
+	return func(ctx context.Context) (string, error) {
+		page, err := f.Rollouts(ctx, filter)
+		if err != nil {
+			return "", err
+		}
+		firstPending := ""
+		for _, r := range page.Items {
+			pending, err := checkInputRollout(ctx, a, f, r)
+			if err != nil {
+				return "", err
+			}
+			firstPending = cmp.Or(firstPending, pending)
+		}
+		return firstPending, nil
+	}
+}
+
+// checkInputRollout returns what rollout r is waiting for, or "" if it has put its inputs into effect.
+func checkInputRollout(ctx context.Context, a *cmdutil.App, f api.Fleet, r api.Rollout) (pending string, err error) {
+	switch {
+	case r.ID == "":
+		return checkPlanning(ctx, f, "the "+r.Title()+" to start")
+	case r.WithholdsInputs():
+		undone, err := f.Rollout(ctx, r.RollbackOf)
+		if err == nil { // it may be so old that it was deleted
+			printRollbackEvidence(ctx, a, f, undone.Rollout)
+		}
+		err = fmt.Errorf("the change of %s was rolled back for module %s: %s", api.DescribeInputs(r.Inputs), r.Module, r.RollbackReason)
+		return "", cmdutil.WithHint(err, "correct it, or try it again with muster rollout resume "+r.ID)
+	}
+	d, err := f.Rollout(ctx, r.ID)
+	if err != nil {
+		return "", err
+	}
+	printEvidence(ctx, a, f, d)
+	return checkRollout(a, d)
+}
+
+// checkPlanning returns pending, or an error if an operator has stopped the planner.
+func checkPlanning(ctx context.Context, f api.Fleet, pending string) (string, error) {
+	plan, err := f.Plan(ctx)
+	if err != nil {
+		return "", err
+	}
+	if plan.Stopped != "" {
+		return "", planningStoppedError(plan.Stopped)
+	}
+	return pending, nil
+}
+
+// findVersionRollout returns the latest rollout of the named module's version.
+func findVersionRollout(ctx context.Context, f api.Fleet, name string) (api.RolloutDetail, error) {
+	d, err := f.Rollout(ctx, name)
+	if err != nil {
+		return d, err
+	}
+	if d.Kind == api.RolloutModule {
+		return d, nil
+	}
+	all, err := api.All(ctx, f.Rollouts, api.RolloutFilter{Module: name})
+	if err != nil {
+		return d, err
+	}
+	if i := slices.IndexFunc(all, func(r api.Rollout) bool { return r.Kind == api.RolloutModule }); i >= 0 {
+		return f.Rollout(ctx, all[i].ID)
+	}
+	return d, nil
+}
+
+// waitForInputRollback returns the condition that the placements have returned from the undone rollout of inputs.
+func waitForInputRollback(a *cmdutil.App, f api.Fleet, undone api.Rollout) cmdutil.Condition {
+	return func(ctx context.Context) (string, error) {
+		all, err := api.All(ctx, f.Rollouts, api.RolloutFilter{Module: undone.Module})
+		if err != nil {
+			return "", err
+		}
+		if i := slices.IndexFunc(all, func(r api.Rollout) bool { return r.RollbackOf == undone.ID }); i >= 0 {
+			return WaitForRollout(a, f, &all[i])(ctx)
+		}
+		return checkPlanning(ctx, f, "the rollback to start")
+	}
+}

@@ -1,0 +1,242 @@
+package planner
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+// The clients of a module are the placements whose templates list its placements, as in module.db.addresses.
+// A placement that leaves by choice first leaves those lists, as it leaves DNS, and stops only once its
+// clients have the new list. From then on it uses the disruption budget as if it had stopped. It returns to
+// the lists as soon as no step asks for its stop. Its own peers list it for as long as it runs.
+
+// clientBlocker takes the placements of stop s out of their clients' lists. It returns the first reason why
+// one of them may not stop yet, or "".
+func (p *plan) clientBlocker(s stop) (first string) {
+	leaves := s.cause.effect == remove || s.cause.effect == pause
+	skipsWaits := s.n.isForced() || p.input.previewSkipsWaits
+	if !leaves || s.cause.dns == "" || skipsWaits {
+		return ""
+	}
+	for _, at := range s.indexes {
+		pl := &s.n.planned.Placements[at]
+		keepsRunning := s.cause.effect == pause && p.runsWhileDrained(pl)
+		if !keepsRunning && s.n.needsBudget(at) && p.moduleState(pl.Module).desired != nil {
+			first = cmp.Or(first, p.awaitClients(s, at))
+		}
+	}
+	return first
+}
+
+// awaitClients returns the client for which the placement at the given index of stop s waits, as a reason, or "".
+func (p *plan) awaitClients(s stop, at int) (first string) {
+	pl := &s.n.planned.Placements[at]
+	mod := p.moduleState(pl.Module)
+	clients := p.findClients(s, mod)
+	if len(clients) == 0 {
+		return ""
+	}
+	l := leaver{n: s.n, pl: *pl, live: p.liveMembers(s, mod)}
+	if len(l.live) == 0 {
+		return "" // the clients have nowhere else to go, so waiting would only lengthen the outage
+	}
+	isForeign := func(r placementRef) bool { _, client := p.resolve(r); return client.Module != mod.name }
+	if pl.Unlisted != s.cause.dns && slices.ContainsFunc(clients, isForeign) {
+		p.unlist(s, at)
+	}
+	for _, r := range clients {
+		reason, needsPerson := p.clientWait(&l, r)
+		if needsPerson {
+			return reason
+		}
+		first = cmp.Or(first, reason)
+	}
+	return first
+}
+
+// findClients returns the running placements that list those of the module, except the ones that stop s stops.
+func (p *plan) findClients(s stop, mod *moduleState) (all []placementRef) {
+	readers := map[string]bool{} // by module name
+	for v, m := range p.versions {
+		if p.inputsOf(m).listKey(mod.name) != "" {
+			readers[v.name] = true
+		}
+	}
+	for _, name := range sortedKeys(readers) {
+		for _, r := range p.moduleState(name).placements {
+			_, pl := p.resolve(r)
+			inputs := p.inputsInUse(pl)
+			isClient := pl.Declared() && inputs != nil && inputs.listKey(mod.name) != ""
+			if isClient && !s.includes(r) {
+				all = append(all, r)
+			}
+		}
+	}
+	return all
+}
+
+func (s stop) includes(r placementRef) bool {
+	return r.node == s.n.index && slices.Contains(s.indexes, r.at)
+}
+
+// liveMembers returns, by ID, the placements of the module that go on serving after stop s.
+func (p *plan) liveMembers(s stop, mod *moduleState) map[string]*api.BlueprintPlacement {
+	live := map[string]*api.BlueprintPlacement{}
+	for _, r := range mod.placements {
+		n, pl := p.resolve(r)
+		staysListed := pl.Declared() && pl.Unlisted == "" && !s.includes(r)
+		if staysListed && n.needsBudget(r.at) {
+			live[pl.ID] = pl
+		}
+	}
+	return live
+}
+
+// unlist takes the placement at the given index of stop s out of its clients' lists.
+func (p *plan) unlist(s stop, at int) {
+	n, cause := s.n, s.cause.dns
+	mod := p.moduleState(n.planned.Placements[at].Module)
+	if e := mod.evidence; e != nil {
+		p.excludeFromEvidence(e, mod, n, at)
+		e.disrupted[n.index] = true
+	}
+	if cause == api.WithdrawForRemoval {
+		mod.countRemoval(n)
+	} else {
+		p.markUnavailable(n)
+	}
+	pl := n.editPlacement(at)
+	pl.Unlisted = cause
+	p.unlisted[placementRef{n.index, at}] = true
+	mod.markChanged(n.index)
+	p.reportDone(n.subjectOf(pl), placementUnlisted, pl.Name, n.title())
+}
+
+// keepUnlisted notes that the placements of stop s are still to stop, whatever the stop waits for now. That
+// does not apply to one whose clients have no other live member left.
+func (p *plan) keepUnlisted(s stop) {
+	for _, at := range s.indexes {
+		pl := &s.n.planned.Placements[at]
+		if pl.Unlisted != "" && s.cause.effect != restart && len(p.liveMembers(s, p.moduleState(pl.Module))) > 0 {
+			p.unlisted[placementRef{s.n.index, at}] = true
+		}
+	}
+}
+
+// relist ends the absence from the lists of each placement that has stopped, or is no longer to stop.
+func (p *plan) relist() {
+	byPosition := func(a, b placementRef) int { return cmp.Or(cmp.Compare(a.node, b.node), cmp.Compare(a.at, b.at)) }
+	for _, r := range slices.SortedFunc(maps.Keys(p.unlisted), byPosition) {
+		n, pl := p.resolve(r)
+		if pl.Declared() && p.unlisted[r] {
+			continue
+		}
+		if pl.Declared() || len(p.report.Done) == 0 {
+			p.reportDone(n.subjectOf(pl), placementRelisted, pl.Name, n.title())
+		}
+		n.editPlacement(r.at).Unlisted = ""
+		p.moduleState(pl.Module).markChanged(r.node)
+	}
+}
+
+// A leaver is a placement that waits for its clients before it stops.
+type leaver struct {
+	n    *node
+	pl   api.BlueprintPlacement             // as it was before this pass
+	live map[string]*api.BlueprintPlacement // see liveMembers
+}
+
+// clientWait returns why leaver l must wait for client r, or "". A client that is about to get the new list
+// holds it until then. One that is not holds it only if it would be left without a live address.
+func (p *plan) clientWait(l *leaver, r placementRef) (reason string, needsPerson bool) {
+	n, pl := p.resolve(r)
+	isDown := n.currentReport(r.at) != nil && !n.needsBudget(r.at)
+	if isDown || n.isUnapproved() || n.input.Held {
+		return "", false
+	}
+	key := p.inputsInUse(pl).listKey(l.pl.Module)
+	isCurrent, hasLive := p.inspectList(l, r, key)
+	isPeer := pl.Module == l.pl.Module
+	isOnlyOther := len(l.live) == 1 && l.live[pl.ID] != nil
+	if isCurrent || isPeer && (hasLive || isOnlyOther) {
+		return "", false
+	}
+	client := pl.Name + " on " + n.title()
+	obstacle, command := p.listObstacle(n, pl, key)
+	switch {
+	case obstacle == "" && !n.input.Disconnected:
+		return "waiting for " + client + " to get the new list of " + l.pl.Module, false
+	case hasLive:
+		return "", false
+	case !n.input.Disconnected:
+		p.reportNeed(l.n.subjectOf(&l.pl), api.AttentionPlanWaiting, command, clientHoldsStop, l.pl.Name, l.n.title(), client, obstacle)
+		return fmt.Sprintf("%s knows no other live address of %s, and %s; to go on: muster %s", client, l.pl.Module, obstacle, command), true
+	case p.hasPassed(n.input.LastContact.Add(reconnectTimeout)):
+		return "", false
+	}
+	return fmt.Sprintf("%s knows no other live address of %s, and is disconnected; it is left behind after %v of silence",
+		client, l.pl.Module, reconnectTimeout), false
+}
+
+// inspectList looks at the list, with the given key, that client r uses. isCurrent says that the client is known
+// to run with a list that lacks leaver l. hasLive says that its list has a live member.
+func (p *plan) inspectList(l *leaver, r placementRef, key string) (isCurrent, hasLive bool) {
+	n, pl := p.resolve(r)
+	isLive := func(id string) bool { return l.live[id] != nil && id != pl.ID }
+	if digest, isPinned := pl.Inputs[key]; isPinned {
+		members := p.membersOf(digest)
+		hasLive = slices.ContainsFunc(members, func(m api.GroupMember) bool { return isLive(m.ID) })
+		hasLeaver := slices.ContainsFunc(members, func(m api.GroupMember) bool { return m.ID == l.pl.ID })
+		return hasLive && !hasLeaver && n.currentReport(r.at) != nil, hasLive
+	}
+	// The list is part of each declaration. If the node has not applied the newest, it may lack the replacement.
+	s := n.seen()
+	isApplied := s != nil && s.Reconciled >= n.planned.Generation && !n.isConfigPaused()
+	for id, member := range l.live {
+		hasLive = hasLive || isLive(id) && (isApplied || member.Replaces != l.pl.ID)
+	}
+	return isApplied && l.pl.Unlisted != "", hasLive
+}
+
+// listObstacle says what keeps client pl, on node n, from getting a new list with the given key, and which command
+// ends that. Both are "" if the list is on its way.
+func (p *plan) listObstacle(n *node, pl *api.BlueprintPlacement, key string) (obstacle, command string) {
+	if n.isConfigPaused() {
+		return configPausedReason, "machine config resume " + n.planned.ID
+	}
+	i := slices.IndexFunc(pl.Changes, func(c api.InputChange) bool { return c.Name == key })
+	if i < 0 {
+		return "", ""
+	}
+	mr := p.moduleState(pl.Module).findRollout(pl.Changes[i].Rollout)
+	if mr == nil || isInEffect(pl, pl.Changes[i]) {
+		return "", ""
+	}
+	command = "rollout resume " + mr.rollout.ID
+	switch {
+	case pl.Changes[i].Undone:
+		return "its new list was rolled back", command
+	case mr.isOnHold():
+		return describeRollout(mr.rollout) + " is " + string(mr.rollout.State), command
+	case mr.isRollingOut() && mr.slotsInUse() == 0 && p.hasMissed(mr.rollout.ProgressAt, minStallTime+p.maxDNSWait()):
+		return describeRollout(mr.rollout) + " cannot restart it", command + " --force --reason REASON"
+	}
+	return "", ""
+}
+
+// listKey returns the key of api.BlueprintPlacement.Inputs under which the version lists the placements of the
+// named module, or "" if it does not list them.
+func (inputs *moduleInputs) listKey(name string) string {
+	switch {
+	case slices.Contains(inputs.lists, name):
+		return name
+	case name == inputs.version.Name && slices.Contains(inputs.lists, module.Peers):
+		return module.Peers
+	}
+	return ""
+}
