@@ -21,7 +21,7 @@ func isExclusiveIn(b *api.Blueprint, p *api.BlueprintPlacement) bool {
 	var desired *module.Module
 	for i := range b.Rollouts {
 		switch r := &b.Rollouts[i]; {
-		case r.Module != p.Module || r.Kind != api.RolloutModule:
+		case r.Module != p.Module || r.Kind == api.RolloutInputs:
 		case r.State == api.RolloutRolledBack:
 			desired = findVersion(b, p.Module, r.From.Version)
 		default:
@@ -68,7 +68,7 @@ func limitOf(m *module.Module) (limit copyLimit, exclusive bool) {
 func exclusiveModules(b *api.Blueprint) map[string]copyLimit {
 	rollouts := map[string]*api.Rollout{}
 	for i := range b.Rollouts {
-		if r := &b.Rollouts[i]; r.Kind == api.RolloutModule {
+		if r := &b.Rollouts[i]; r.Kind != api.RolloutInputs {
 			rollouts[r.Module] = r
 		}
 	}

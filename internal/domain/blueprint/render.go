@@ -56,7 +56,7 @@ func NewRenderer(b *api.Blueprint) *Renderer {
 		r.guests[b.Guests[i].ID] = &b.Guests[i]
 	}
 	for i := range b.Rollouts {
-		if b.Rollouts[i].Kind == api.RolloutModule {
+		if b.Rollouts[i].Kind != api.RolloutInputs {
 			r.undone[b.Rollouts[i].Module] = b.Rollouts[i].Undone
 		}
 	}

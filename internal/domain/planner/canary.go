@@ -22,7 +22,7 @@ func (mr *moduleRollout) canaryPassed() bool {
 		return true // a rollback to the stable revision needs no canary
 	}
 	c := &mr.progress
-	if c.verified+c.proven >= mr.mod.desired.Rollout.CanarySize() {
+	if c.passed() >= mr.mod.desired.Rollout.CanarySize() {
 		return true
 	}
 	// An update may have fewer placements to change than the canary's size. It passes once all are verified.

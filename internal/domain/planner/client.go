@@ -223,7 +223,7 @@ func (p *plan) listObstacle(n *node, pl *api.BlueprintPlacement, key string) (ob
 		return "its new list was rolled back", command
 	case mr.isOnHold():
 		return describeRollout(mr.rollout) + " is " + string(mr.rollout.State), command
-	case mr.isRollingOut() && mr.slotsInUse() == 0 && p.hasMissed(mr.rollout.ProgressAt, minStallTime+p.maxDNSWait()):
+	case mr.isIdle() && p.hasMissed(mr.rollout.ProgressAt, minStallTime+p.maxDNSWait()):
 		return describeRollout(mr.rollout) + " cannot restart it", command + " --force --reason REASON"
 	}
 	return "", ""

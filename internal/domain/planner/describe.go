@@ -66,10 +66,7 @@ func NextRollout(in Input, name string) (r api.Rollout, found bool) {
 	p.loadInputRollouts()
 	known := len(mod.inputRollouts)
 	p.startInputRollbacks(mod)
-	t := inputTracker{p: p, mod: mod, started: map[rolloutClass]*moduleRollout{}}
-	for _, placement := range mod.placements {
-		t.track(placement)
-	}
+	p.trackModule(mod)
 	for _, mr := range mod.inputRollouts[known:] {
 		if !mr.isAutomatic() {
 			mr.rollout.ID = ""

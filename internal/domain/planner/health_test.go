@@ -59,7 +59,7 @@ func TestHealthOfPlacements(t *testing.T) {
 		ended := P{Placement: api.Placement{ID: "q", Module: "web", State: api.PlacementRemoved}}
 		h := planner.Health(planner.Input{CreatedAt: now, Nodes: []N{n}, Modules: []module.Module{m}, Parent: &api.Blueprint{
 			Nodes:    []api.BlueprintNode{{ID: "n", Placements: []P{p, ended}}},
-			Rollouts: []api.Rollout{{Module: "web", State: api.RolloutHalted}, {Module: "db", State: api.RolloutCompleted}},
+			Rollouts: []api.Rollout{{Kind: api.RolloutModule, Module: "web", State: api.RolloutHalted}, {Module: "db", State: api.RolloutCompleted}},
 		}})
 		want := api.ModuleStatus{Desired: 3, Updated: c.updated, Minimum: m.Minimum(), Rollout: api.RolloutHalted}
 		if c.want == api.Healthy {

@@ -306,7 +306,7 @@ func verifyMinimum(t tester, in planner.Input, parent, b *api.Blueprint) {
 				before++
 				if in.Nodes[k].Forced || isInForcedReboot(b, n.ID) || p.InMigration() { // the end that is removed does not have the guest
 					after++
-				} else if now := findPlacement(b, p.ID); now != nil && now.Declared() && !restarts(parent, b, &p, now) {
+				} else if now := findPlacement(b, p.ID); now != nil && now.Declared() && !stops(parent, b, n.ID, &p, now) {
 					after++
 				}
 			}
@@ -321,6 +321,19 @@ func verifyMinimum(t tester, in planner.Input, parent, b *api.Blueprint) {
 			t.Errorf("module %s: availability dropped from %d to %d, minimum %d", m.Name, before, after, least)
 		}
 	}
+}
+
+// stops reports whether the change of a placement from was to now interrupts it. Other inputs alone do so only
+// if the agent restarts a workload for them.
+func stops(parent, b *api.Blueprint, nodeID string, was, now *api.BlueprintPlacement) bool {
+	sameInputs := maps.Equal(was.Inputs, now.Inputs) && maps.Equal(was.Secrets, now.Secrets)
+	if was.Version != now.Version || sameInputs {
+		return restarts(parent, b, was, now)
+	}
+	before, _ := blueprint.NewRenderer(parent).Declaration(nodeID) // verify has rendered both
+	after, _ := blueprint.NewRenderer(b).Declaration(nodeID)
+	restarted := resource.Restarts(&before, &after, func(resource.Ref) bool { return true })
+	return slices.ContainsFunc(after.WorkloadOf(now.ID), func(ref resource.Ref) bool { return slices.Contains(restarted, ref) })
 }
 
 // isInForcedReboot reports whether a forced rollout is rebooting the node.

@@ -94,7 +94,11 @@ func TestWrongLabelCutsOffOneNode(t *testing.T) {
 	f.advance(time.Minute)
 	expectFirstOnly()
 	f.reportRevert("n1", "")
-	expectFirstOnly()
+	for _, id := range []string{"n1", "n2", "n3"} {
+		if got := f.on("app", id).Inputs["node.labels.gateway"]; got != "192.0.2.1" {
+			t.Errorf("after the revert, %s has the gateway %s, want 192.0.2.1", id, got)
+		}
+	}
 }
 
 func TestNetworkIsRemovedFromOneNodeAtATime(t *testing.T) {

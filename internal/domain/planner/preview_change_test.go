@@ -128,7 +128,7 @@ func TestPreviewChange(t *testing.T) {
 		{name: "secret", w: planner.WhatIf{Secret: "token"}, prepare: addReaders,
 			want: []string{"reader: restarts on n1, n2, n3;", "n2: changes file:/own, service:own"}, omit: []string{"db:", "at once"}},
 		{name: "secret without a rollout", w: planner.WhatIf{Secret: "token"}, prepare: func(f *fleet) {
-			f.want(`{module: watcher, version: 1, place: {each_node: true}, resources: [
+			f.want(`{module: watcher, version: 1, place: {each_node: true}, resources: [{file: {path: /peers, template: "{{ peers.names }}"}},
 				{file: {path: /watcher, secret: true, template: "{{ node_secret_token }}"}}]}`)
 			addReaders(f)
 		}, want: []string{"interrupts watcher: all placements get it at once"}},

@@ -192,7 +192,7 @@ func (s *replicaSet) cancelMove(r placementRef) {
 	}
 	isLiveMove := s.hasMoveResources(pl)
 	pl = n.editPlacement(r.at)
-	pl.State = api.PlacementPlaced
+	pl.State, pl.Unlisted = api.PlacementPlaced, ""
 	s.p.reportDone(n.subjectOf(pl), moveCanceled, pl.Name, n.title())
 	if isLiveMove {
 		// The replica switches from the module's special resources for a live move back to the ordinary ones,

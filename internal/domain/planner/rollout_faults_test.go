@@ -45,6 +45,7 @@ func TestBadNodeDoesNotFailHealthyRollout(t *testing.T) {
 			f.node("n1").Labels = labelsOf("rack=r9")
 			f.plan()
 			f.breakApp("n1")
+			f.advance(time.Hour) // the label is rolled back, which does not help
 			return f
 		},
 	} {

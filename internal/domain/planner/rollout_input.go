@@ -170,16 +170,31 @@ func (p *plan) trackInputs() {
 		if !hasWork {
 			continue
 		}
-		t := inputTracker{p: p, mod: mod, started: map[rolloutClass]*moduleRollout{}}
-		for _, r := range mod.placements {
-			t.track(r)
-		}
+		t := p.trackModule(mod)
 		if mod.desired != nil && (mod.hasChanges || len(mod.inputRollouts) > 0) {
 			t.mergeSecrets()
 			t.changeStarting()
 			t.tidy()
 		}
 	}
+}
+
+// trackModule brings the inputs and the changes of a module's placements up to date.
+func (p *plan) trackModule(mod *moduleState) *inputTracker {
+	t := &inputTracker{p: p, mod: mod, started: map[rolloutClass]*moduleRollout{}}
+	var starting []placementRef
+	for _, r := range mod.placements {
+		if n, pl := p.resolve(r); pl.Since == n.newGeneration {
+			starting = append(starting, r)
+		} else {
+			t.track(r)
+		}
+	}
+	t.open = nil // those that start must also find the changes that the others have just got
+	for _, r := range starting {
+		t.track(r)
+	}
+	return t
 }
 
 // An inputTracker is the working state of trackInputs for one module.
@@ -421,7 +436,9 @@ func (t *inputTracker) changeStarting() {
 				p.measureProgress(mr)
 				isMeasured = true
 			}
-			mayChange := len(pl.Unverified.Rollouts) == 0 && (mr.isAutomatic() || mr.canaryPassed() || mr.updateSlots() > 0)
+			// A placement that has never run makes a poor canary, unless it was started to be one.
+			isCanary := mr.updateSlots() > 0 && (pl.Unverified.Restarted || pl.Replaces != "")
+			mayChange := len(pl.Unverified.Rollouts) == 0 && (mr.isAutomatic() || mr.canaryPassed() || isCanary)
 			if mr.changesVersion() {
 				mayChange = pl.Version == t.mod.target
 			}

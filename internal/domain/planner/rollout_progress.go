@@ -206,6 +206,9 @@ type progress struct {
 	mixed            bool     // some placement has another revision, even if its node is deferred
 }
 
+// passed returns how many placements have been verified with a change of the rollout.
+func (c *progress) passed() int { return c.verified + c.proven }
+
 // measureProgress sets and returns mr.progress.
 func (p *plan) measureProgress(mr *moduleRollout) progress {
 	var c progress
@@ -343,16 +346,16 @@ func (p *plan) finishRollout(mr *moduleRollout) {
 		c.deferred = append(c.deferred, mod.deferred...)
 	}
 	total := c.total - c.stopped + missing
-	started := c.updated - c.reverted
+	started := c.updated + c.proven + c.revisited - c.reverted
 	deferred := slices.Compact(slices.Sorted(slices.Values(c.deferred)))
 
-	advanced := started > r.Started || c.verified > r.Verified
-	countsChanged := total != r.Total || started != r.Started || c.verified != r.Verified
+	advanced := started > r.Started || c.passed() > r.Verified
+	countsChanged := total != r.Total || started != r.Started || c.passed() != r.Verified
 	// A rollout can be paused or halted for days. Do not create a blueprint each time that a node
 	// connects or disconnects during that time.
 	deferredChanged := r.State != api.RolloutPaused && r.State != api.RolloutHalted && !slices.Equal(deferred, r.Deferred)
 	if countsChanged || deferredChanged {
-		r.Total, r.Started, r.Verified = total, started, c.verified
+		r.Total, r.Started, r.Verified = total, started, c.passed()
 		r.Deferred = deferred
 		p.rolloutsChanged = true
 		if len(p.report.Done) == 0 { // every new blueprint needs at least one line that explains it

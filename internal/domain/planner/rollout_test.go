@@ -343,8 +343,8 @@ func TestSecretRotationIsRolledOut(t *testing.T) {
 	f.plan()
 	f.breakApp("n1")
 	f.advance(11 * time.Minute)
-	f.expectRollout(api.RolloutHalted)
-	f.expectReport(`or "muster secret set NAME"`)
+	f.expectInputRollouts("secret key halted")
+	f.expectReport("correct the secret key")
 	expect(2, 1, 1)
 	f.secrets = map[string]int64{"key": 3}
 	f.plan()

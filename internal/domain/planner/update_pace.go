@@ -36,6 +36,11 @@ func (mr *moduleRollout) slotsInUse() int {
 	return mr.progress.inFlight + mr.progress.revisited - mr.progress.down
 }
 
+// isIdle reports whether the unfinished rollout is verifying no placement, and has not just verified one.
+func (mr *moduleRollout) isIdle() bool {
+	return mr.isRollingOut() && mr.slotsInUse() == 0 && mr.progress.passed() <= mr.rollout.Verified
+}
+
 // batchIsTaken reports whether the module's other rollouts leave no room in the batch. A rollout that waits
 // only for probes keeps its place, or a faster one would always get ahead of it. One that is on hold has none.
 func (mr *moduleRollout) batchIsTaken() bool {

@@ -1,0 +1,86 @@
+package planner_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+// listsOnlyRunning returns an observer that fails if a connected placement of app lists a db that has stopped.
+func (f *fleet) listsOnlyRunning() func() {
+	return func() {
+		var running []string
+		for _, id := range f.where("db") {
+			running = append(running, f.node(id).Address)
+		}
+		for _, id := range f.where("app") {
+			for _, address := range strings.Split(f.appliedFile(id, "/etc/app"), ",") {
+				if !f.node(id).Disconnected && !slices.Contains(running, address) {
+					f.t.Fatalf("%s lists %q, but db runs at %v:\n%s", id, address, running, f.lastReport())
+				}
+			}
+		}
+	}
+}
+
+func TestReplicaLeavesItsClientsListsBeforeItStops(t *testing.T) {
+	operations := map[string]func(*fleet){
+		"drain":      func(f *fleet) { f.node("n1").Policy = api.PolicyQuiesce },
+		"removal":    func(f *fleet) { f.node("n1").Policy = api.PolicyGracefulRemove },
+		"lost label": func(f *fleet) { f.node("n1").Labels = nil },
+		"version":    func(f *fleet) { f.want(strings.Replace(dbReplicas(2, 1), "name: db", "name: db2", 1)) },
+		"drain of a client too": func(f *fleet) {
+			f.node("n1").Policy, f.node("n3").Policy = api.PolicyQuiesce, api.PolicyQuiesce
+		},
+		"scale-down": func(f *fleet) {
+			f.want(dbReplicas(2, 2))
+			f.converge()
+			f.want(dbReplicas(3, 1))
+		},
+	}
+	for name, operate := range operations {
+		for _, trigger := range []string{"restart_on", "reload_on", "nothing"} {
+			t.Run(name+"/"+trigger, func(t *testing.T) {
+				f := listFleet(t, 5, trigger)
+				operate(f)
+				f.runFor(5*time.Minute, f.listsOnlyRunning())
+				want := []string{"n2"}
+				if name == "scale-down" {
+					want = []string{"n1"}
+				}
+				if got := f.where("db"); !slices.Equal(got, want) {
+					t.Errorf("db runs on %v, want %v:\n%s", got, want, f.lastReport())
+				}
+				f.expectInputRollouts()
+			})
+		}
+	}
+}
+
+func TestDisconnectedClientHoldsAReplicaForAWhile(t *testing.T) {
+	f := listFleet(t, 4, "reload_on")
+	f.node("n4").Disconnected, f.node("n4").LastContact, f.hosts["n4"].dead = true, f.now, true
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.runFor(90 * time.Second)
+	f.expectReport("app-n4 on n4 knows no other live address of db, and is disconnected")
+	f.runFor(time.Minute)
+	if got := f.node("n1").State; got != api.NodeQuiesced {
+		t.Errorf("n1 is %s, want quiesced:\n%s", got, f.lastReport())
+	}
+}
+
+func TestHaltedClientIsNamedWithTheWayOut(t *testing.T) {
+	f := listFleet(t, 4, "reload_on")
+	crashes := f.crashesOn("app", "/etc/app", "10.0.0.2")
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.runFor(15*time.Minute, crashes, f.listsOnlyRunning())
+	f.expectReport("app-n4 on n4 knows no other live address of db, and the rollout of list db to app is halted; to go on: muster rollout resume")
+
+	f.node("n1").Policy = api.PolicyInService
+	f.runFor(5*time.Minute, crashes)
+	f.expectFiles("/etc/app", "-|-|10.0.0.1|10.0.0.1")
+	f.expectInputRollouts()
+}

@@ -1,0 +1,61 @@
+package planner_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/planner"
+)
+
+// dependentFleet returns a fleet in which web depends on app through the module site.
+func dependentFleet(t *testing.T) *fleet {
+	f := appFleet(t, 3, "{{ values.mode }}", withValue)
+	f.want(`{module: site, version: 1, place: {each_node: true}, after: [app], resources: [{file: {path: /site, content: x}}]}`)
+	f.want(`{module: web, version: 1, place: {each_node: true}, after: [site], resources: [{service: {name: web}}]}`)
+	f.converge()
+	return f
+}
+
+func TestChangeThatBreaksADependentIsRolledBack(t *testing.T) {
+	for name, change := range map[string]func(*fleet){
+		"version": func(f *fleet) { f.want(appModule(2, "bad", withValue)) },
+		"value":   func(f *fleet) { f.setValue("bad", "n1", "n2", "n3") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := dependentFleet(t)
+			change(f)
+			f.runFor(12*time.Minute, f.crashesOn("web", "/etc/app", "bad"), func() {
+				if got := f.appliedFile("n2", "/etc/app"); got != "ok" {
+					t.Fatalf("n2 has %q, want the change only on the canary", got)
+				}
+			})
+			f.expectFiles("/etc/app", "ok|ok|ok")
+			rollback := planner.ChooseRollout(f.target, "app")
+			if want := "web-n1, which depends on it,"; !strings.Contains(rollback.RollbackReason, want) {
+				t.Errorf("the rollback's reason is %q, want one with %q", rollback.RollbackReason, want)
+			}
+		})
+	}
+}
+
+func TestDependentThatFailsAfterTheCanaryStopsTheRollout(t *testing.T) {
+	f := dependentFleet(t)
+	f.want(appModule(2, "bad", withValue+noRollback))
+	f.runFor(25 * time.Second)
+	f.expectVersions("221")
+	f.hosts["n1"].unhealthy[f.on("web", "n1").ID] = "it crashed"
+	f.runFor(time.Minute)
+	f.expectRollout(api.RolloutHalted)
+	f.expectVersions("221")
+}
+
+func TestDependentThatWasDownDoesNotFailARollout(t *testing.T) {
+	f := dependentFleet(t)
+	f.hosts["n2"].unhealthy[f.on("web", "n2").ID] = "it crashed"
+	f.runFor(5 * time.Second)
+	f.want(appModule(2, "new", withValue))
+	f.runFor(2 * time.Minute)
+	f.expectRollout(api.RolloutCompleted)
+}

@@ -1,0 +1,308 @@
+package planner_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+const (
+	clientOfDB = `"place":{"each_node":true,"where":{"role":"app"}},"after":["db"]`
+	withValue  = eachNode + `,"values":{"mode":"ok"}`
+)
+
+// applied returns the declaration that a node's agent has applied.
+func (f *fleet) applied(id string) (d resource.Declaration) {
+	json.Unmarshal(f.hosts[id].declaration, &d) // there may be none
+	return d
+}
+
+// appliedFile returns the content of a file on a node, followed by the version of the secret key if it has one.
+func (f *fleet) appliedFile(id, path string) string {
+	d := f.applied(id)
+	r := d.Find(resource.Ref("file:" + path))
+	if r == nil {
+		return "-"
+	}
+	if version := d.SecretVersions[r.Ref()]["key"]; version > 0 {
+		return strings.ReplaceAll(r.File.Template, "{{ secret_key }}", fmt.Sprint("key", version))
+	}
+	return r.File.Template
+}
+
+// expectFiles compares the content of a file on all nodes, which want separates with "|".
+func (f *fleet) expectFiles(path, want string) {
+	f.t.Helper()
+	var all []string
+	for _, n := range f.nodes {
+		all = append(all, f.appliedFile(n.ID, path))
+	}
+	if got := strings.Join(all, "|"); got != want {
+		f.t.Fatalf("%s is %s, want %s:\n%s", path, got, want, f.lastReport())
+	}
+}
+
+// runFor plans and deploys every five seconds, and calls the given functions after each deployment.
+func (f *fleet) runFor(d time.Duration, observers ...func()) {
+	f.t.Helper()
+	for end := f.now.Add(d); f.now.Before(end); f.now = f.now.Add(5 * time.Second) {
+		f.plan()
+		f.deploy()
+		for _, observe := range observers {
+			observe()
+		}
+	}
+}
+
+// crashesOn returns an observer that makes a module unhealthy wherever a file contains the given text.
+func (f *fleet) crashesOn(name, path, text string) func() {
+	return func() {
+		for _, id := range f.where(name) {
+			delete(f.hosts[id].unhealthy, f.on(name, id).ID)
+			if strings.Contains(f.appliedFile(id, path), text) {
+				f.hosts[id].unhealthy[f.on(name, id).ID] = "it crashed"
+			}
+			f.collectInventory(id)
+		}
+	}
+}
+
+// expectInputRollouts compares the rollouts of inputs in the target, each given as "INPUTS STATE".
+func (f *fleet) expectInputRollouts(want ...string) {
+	f.t.Helper()
+	var got []string
+	for _, r := range f.target.Rollouts {
+		if r.Kind != api.RolloutInputs {
+			continue
+		}
+		text := api.DescribeInputs(r.Inputs) + " " + string(r.State)
+		if r.RollbackOf != "" {
+			text = "rollback of " + text
+		}
+		got = append(got, text)
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		f.t.Fatalf("the rollouts of inputs differ (-want +got):\n%s\n%s", diff, f.lastReport())
+	}
+}
+
+func isInputRollout(r api.Rollout) bool { return r.Kind == api.RolloutInputs }
+
+func (f *fleet) setValue(value string, ids ...string) {
+	for _, id := range ids {
+		f.node(id).Values = map[string]string{"mode": value}
+	}
+}
+
+func TestBadInputStopsAtItsCanary(t *testing.T) {
+	const everything = "{{ values.mode }} {{ node.labels.role }} {{ secret_key }}"
+	changes := map[string]struct {
+		change         func(*fleet)
+		fatal, changed string
+	}{
+		"value mode": {func(f *fleet) { f.setValue("bad", "n1", "n2", "n3") }, "bad", "bad app key1"},
+		"label role": {func(f *fleet) {
+			for i := range f.nodes {
+				f.nodes[i].Labels = labelsOf("role=bad")
+			}
+		}, "bad", "ok bad key1"},
+		"secret key": {func(f *fleet) { f.secrets = map[string]int64{"key": 2} }, "key2", "ok app key2"},
+	}
+	for name, c := range changes {
+		for _, trigger := range []string{"restart_on", "reload_on", "nothing"} {
+			t.Run(name+"/"+trigger, func(t *testing.T) {
+				f := appFleet(t, 3, "", eachNode)
+				f.secrets = map[string]int64{"key": 1}
+				text := strings.Replace(appModule(2, everything, withValue+noRollback), "restart_on", trigger, 1)
+				f.want(strings.Replace(text, `,"nothing":["file:/etc/app"]`, "", 1))
+				f.converge()
+				crashes := f.crashesOn("app", "/etc/app", c.fatal)
+
+				c.change(f)
+				f.runFor(12*time.Minute, crashes)
+				f.expectInputRollouts(name + " halted")
+				f.expectFiles("/etc/app", c.changed+"|ok app key1|ok app key1")
+
+				f.operate(lifecycle.UndoRollout, isInputRollout)
+				f.runFor(2*time.Minute, crashes)
+				f.expectInputRollouts("rollback of " + name + " completed")
+				f.expectFiles("/etc/app", "ok app key1|ok app key1|ok app key1")
+
+				f.target.Rollouts[1].ResumedAt = f.now
+				f.runFor(2 * time.Minute)
+				f.expectInputRollouts(name + " completed")
+				f.expectFiles("/etc/app", c.changed+"|"+c.changed+"|"+c.changed)
+			})
+		}
+	}
+}
+
+func TestValueThatWasRolledBackStaysOut(t *testing.T) {
+	f := appFleet(t, 3, "{{ values.mode }}", withValue)
+	crashes := f.crashesOn("app", "/etc/app", "bad")
+	f.setValue("bad", "n1")
+	f.runFor(12*time.Minute, crashes)
+	f.expectFiles("/etc/app", "ok|ok|ok")
+
+	// The same value is withheld from another node, and another value is not.
+	f.setValue("bad", "n2")
+	f.setValue("fast", "n3")
+	f.runFor(time.Minute, crashes)
+	f.expectFiles("/etc/app", "ok|ok|fast")
+	f.expectInputRollouts("rollback of value mode completed", "value mode completed")
+
+	f.setValue("", "n1", "n2")
+	f.runFor(time.Minute, crashes)
+	f.expectInputRollouts("value mode completed")
+}
+
+func TestInputsPassAHaltedVersion(t *testing.T) {
+	const inputs = " {{ values.mode }} {{ secret_key }}"
+	f := appFleet(t, 3, "", eachNode)
+	f.secrets = map[string]int64{"key": 1}
+	f.want(appModule(2, "good"+inputs, withValue+noRollback))
+	f.converge()
+	crashes := f.crashesOn("app", "/etc/app", "bad")
+	f.want(appModule(3, "bad"+inputs, withValue+noRollback))
+	f.runFor(12*time.Minute, crashes)
+	f.expectRollout(api.RolloutHalted)
+
+	f.setValue("fast", "n2")
+	f.secrets = map[string]int64{"key": 2}
+	f.runFor(3*time.Minute, crashes)
+	f.expectRollout(api.RolloutHalted)
+	f.expectFiles("/etc/app", "bad ok key2|good fast key2|good ok key2")
+}
+
+func TestValueSharesTheFateOfItsVersion(t *testing.T) {
+	f := appFleet(t, 3, "one {{ values.mode }}", withValue)
+	crashes := f.crashesOn("app", "/etc/app", "two")
+	neverMixed := func() {
+		for _, n := range f.nodes {
+			if got := f.appliedFile(n.ID, "/etc/app"); strings.HasPrefix(got, "one") != strings.HasSuffix(got, "ok") {
+				t.Fatalf("%s has %q, want the new value only with a new version", n.ID, got)
+			}
+		}
+	}
+	f.want(appModule(2, "two {{ values.mode }}", withValue))
+	f.setValue("new", "n1", "n2", "n3")
+	f.runFor(12*time.Minute, crashes, neverMixed)
+	f.expectFiles("/etc/app", "one ok|one ok|one ok")
+
+	f.want(appModule(3, "three {{ values.mode }}", withValue))
+	f.runFor(2*time.Minute, crashes, neverMixed)
+	f.expectFiles("/etc/app", "three new|three new|three new")
+	f.expectInputRollouts()
+}
+
+// listFleet returns a fleet with one replica of db on n1, and app on the other nodes, which lists db.
+func listFleet(t *testing.T, nodes int, trigger string) *fleet {
+	f := appFleet(t, nodes, "", eachNode)
+	f.node("n1").Labels = labelsOf("role=db,db=yes")
+	f.node("n2").Labels = labelsOf("role=db,db=yes")
+	f.want(dbReplicas(1, 1))
+	f.converge()
+	text := appModule(2, "{{ module.db.addresses }}", clientOfDB)
+	f.want(strings.Replace(strings.Replace(text, "restart_on", trigger, 1), `,"nothing":["file:/etc/app"]`, "", 1))
+	f.converge()
+	return f
+}
+
+func dbReplicas(version, replicas int) string {
+	return fmt.Sprintf(`{module: db, version: %d, place: {replicas: %d, where: {role: db}}, moves: surge, resources: [{service: {name: db}}]}`,
+		version, replicas)
+}
+
+func TestChangingListStarvesNeitherPlacementsNorAVersion(t *testing.T) {
+	f := listFleet(t, 7, "restart_on")
+	f.want(appModule(3, "new {{ module.db.addresses }}", clientOfDB))
+	lists := map[string][]string{} // the different contents that each node has had
+	for i := range 40 {
+		f.node(f.where("db")[0]).Address = fmt.Sprint("10.1.0.", i+1)
+		f.runFor(20 * time.Second)
+		for _, id := range f.where("app") {
+			lists[id] = slices.Compact(append(lists[id], f.appliedFile(id, "/etc/app")))
+		}
+	}
+	f.expectRollout(api.RolloutCompleted)
+	for id, all := range lists {
+		if len(all) < 5 {
+			t.Errorf("%s has had only %q, want at least 5 contents", id, all)
+		}
+	}
+}
+
+func TestListOfAFailedNodeNeedsNobody(t *testing.T) {
+	f := listFleet(t, 6, "restart_on")
+	f.node("n1").Policy, f.hosts["n1"].dead = api.PolicyExpunged, true
+	f.plan()
+	f.node("n3").Disconnected, f.hosts["n3"].dead = true, true // the canary fails too
+	f.breakApp("n4")
+	f.collectInventory("n4")
+	f.runFor(15 * time.Minute)
+	f.expectFiles("/etc/app", "-|-|10.0.0.1|10.0.0.2|10.0.0.2|10.0.0.2")
+
+	f.node("n3").Disconnected, f.hosts["n3"].dead = false, false
+	f.runFor(time.Minute)
+	f.expectInputRollouts()
+	f.expectFiles("/etc/app", "-|-|10.0.0.2|10.0.0.2|10.0.0.2|10.0.0.2")
+}
+
+func TestHaltedListContinuesWhenItsCanaryRecovers(t *testing.T) {
+	f := listFleet(t, 5, "reload_on")
+	f.want(dbReplicas(2, 2))
+	f.runFor(12*time.Minute, f.crashesOn("app", "/etc/app", "10.0.0.2"))
+	f.expectInputRollouts("list db halted")
+	f.expectFiles("/etc/app", "-|-|10.0.0.1,10.0.0.2|10.0.0.1|10.0.0.1")
+
+	clear(f.hosts["n3"].unhealthy)
+	f.runFor(2 * time.Minute)
+	f.expectInputRollouts()
+}
+
+func TestClusterAtItsMinimumReloadsItsPeers(t *testing.T) {
+	f := appFleet(t, 4, "", threeReplicas)
+	f.want(strings.Replace(appModule(2, "{{ peers.addresses }}", threeReplicas), "restart_on", "reload_on", 1))
+	f.converge()
+	f.node("n1").Policy, f.hosts["n1"].dead = api.PolicyExpunged, true
+	f.plan()
+	f.breakApp("n4") // the replacement is not up until its peers admit it
+	f.runFor(time.Minute)
+	if got, want := f.appliedFile("n2", "/etc/app"), "10.0.0.3,10.0.0.4"; got != want {
+		t.Errorf("the peers of n2 are %s, want %s:\n%s", got, want, f.lastReport())
+	}
+}
+
+func TestRevocationPassesAHalt(t *testing.T) {
+	const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f"
+	accounts := func(version int, config, keys string) string {
+		user := fmt.Sprintf(`"resources":[{"user":{"name":"ann","groups":["{{ values.mode }}"],"ssh_keys":[%s]}},`, keys)
+		return strings.Replace(appModule(version, config, withValue+noRollback), `"resources":[`, user, 1)
+	}
+	f := appFleet(t, 3, "", eachNode)
+	f.want(accounts(2, "good", `"`+key+`"`))
+	f.converge()
+	f.want(accounts(3, "bad", ""))
+	f.runFor(12*time.Minute, f.crashesOn("app", "/etc/app", "bad"))
+	f.expectRollout(api.RolloutHalted)
+	f.setValue("guests", "n2", "n3")
+	f.runFor(5 * time.Second)
+
+	for _, id := range []string{"n2", "n3"} {
+		d := f.applied(id)
+		inEffect, _ := d.WithoutRevoked(d.Revocations)
+		user := inEffect.Find("user:ann").User
+		if len(user.SSHKeys) > 0 || !slices.Equal(user.Groups, []string{"guests"}) {
+			t.Errorf("%s has the keys %v and the groups %v, want no key and the group guests", id, user.SSHKeys, user.Groups)
+		}
+	}
+}
