@@ -69,6 +69,13 @@ func (m *Module) statefulReason() string {
 	return ""
 }
 
+// IsCluster reports whether the placements of m work together: they list each other, or several of them
+// hold data.
+func (m *Module) IsCluster() bool {
+	sharesData := m.Copies() > 1 && (m.HoldsData() || m.Database != nil)
+	return sharesData || slices.ContainsFunc(m.Names(), m.isPeerList)
+}
+
 // isPeerList reports whether a template variable lists the placements of m itself.
 func (m *Module) isPeerList(variable string) bool {
 	group, _, isList := SplitListName(variable)

@@ -33,7 +33,7 @@ func secretSet(a *cmdutil.App) *cobra.Command {
 		Use:   "set NAME",
 		Short: "Create or update a secret",
 		Long: `Create or update a secret. A rollout takes the new value to each module that uses it. Nodes'
-own resources receive it at once, and so do the members of a cluster that it does not restart.
+own resources receive it at once. So do placements that it does not restart, if a cluster uses it.
 --dry-run shows what a new value would restart, and reads no value.
 
 The value is prompted for, or read from standard input or a file. It is never passed as

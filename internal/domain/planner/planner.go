@@ -91,6 +91,7 @@ type plan struct {
 	firstStart *api.Verification // shared by all placements created in this pass
 
 	sampleWorkloads map[versionKey][]resource.Resource
+	clusterSecrets  map[string]bool // see findClusterSecrets
 	neighborEffects map[neighborKey]neighborEffect
 }
 

@@ -108,13 +108,16 @@ func (c *change) restartsReaders(m *module.Module) bool {
 	if c.Secret == "" && c.Hostname == "" {
 		return false
 	}
+	var all []*module.Module
 	var neighbors []resource.Resource
 	for i := range c.before.Modules {
-		if other := &c.before.Modules[i]; other.Name != m.Name {
+		other := &c.before.Modules[i]
+		all = append(all, other)
+		if other.Name != m.Name {
 			neighbors = append(neighbors, other.SampleWorkloads()...)
 		}
 	}
-	pinned := findInputs(*m, neighbors).pinned
+	pinned := findInputs(*m, neighbors, findClusterSecrets(slices.Values(all))).pinned
 	return slices.Contains(pinned, resource.SecretPrefix+c.Secret) || c.Hostname != "" && slices.ContainsFunc(pinned, api.IsListInput)
 }
 

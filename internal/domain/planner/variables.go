@@ -2,6 +2,7 @@ package planner
 
 import (
 	"cmp"
+	"iter"
 	"maps"
 	"slices"
 	"strconv"
@@ -39,7 +40,10 @@ func (p *plan) inputsOf(m *module.Module) *moduleInputs {
 	key := versionKey{m.Name, m.Version}
 	inputs = p.memory.inputs[key]
 	if inputs == nil || !inputs.version.Equal(m) {
-		inputs = findInputs(*m, p.workloadsBeside(m.Name))
+		if p.clusterSecrets == nil {
+			p.clusterSecrets = findClusterSecrets(maps.Values(p.versions))
+		}
+		inputs = findInputs(*m, p.workloadsBeside(m.Name), p.clusterSecrets)
 		p.memory.inputs[key] = inputs
 	}
 	p.inputs[m] = inputs
@@ -54,8 +58,22 @@ func (inputs *moduleInputs) occupancies() []module.Occupancy {
 	return inputs.occupies
 }
 
-// findInputs computes the inputs of a module version, given the workloads of all other modules.
-func findInputs(m module.Module, neighbors []resource.Resource) *moduleInputs {
+// findClusterSecrets returns the names of the secrets that the clusters among the given modules use. The members
+// of a cluster must agree on a secret, with each other and with their clients. So all of them get it at once,
+// except those that it restarts.
+func findClusterSecrets(modules iter.Seq[*module.Module]) map[string]bool {
+	secrets := map[string]bool{}
+	for m := range modules {
+		if names := m.Secrets(); len(names) > 0 && m.IsCluster() {
+			maps.Copy(secrets, setOf(names))
+		}
+	}
+	return secrets
+}
+
+// findInputs computes the inputs of a module version, given the workloads of all other modules and the result
+// of findClusterSecrets.
+func findInputs(m module.Module, neighbors []resource.Resource, clusterSecrets map[string]bool) *moduleInputs {
 	inputs := &moduleInputs{requiredLabels: m.RequiredLabels(), version: m}
 	variables, secrets := m.RestartInputs(neighbors...)
 	stopping := m.StoppingInputs(neighbors...)
@@ -81,14 +99,12 @@ func findInputs(m module.Module, neighbors []resource.Resource) *moduleInputs {
 		inputs.usesAdmitted = inputs.usesAdmitted || group == module.Admitted
 		inputs.usesPeers = inputs.usesPeers || group == module.Peers || group == m.Name
 	}
-	// The members of a cluster must agree on their secrets, so they all get one at once, unless it restarts them.
-	isCluster := inputs.usesPeers || m.Copies() > 1 && (m.HoldsData() || m.Database != nil)
 	for _, name := range m.Secrets() {
 		interrupts := slices.Contains(secrets, name)
 		if interrupts {
 			inputs.interrupting = append(inputs.interrupting, resource.SecretPrefix+name)
 		}
-		if interrupts || !isCluster {
+		if interrupts || !clusterSecrets[name] {
 			inputs.pinned = append(inputs.pinned, resource.SecretPrefix+name)
 		}
 	}
