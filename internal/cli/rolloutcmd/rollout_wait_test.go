@@ -133,11 +133,9 @@ func TestWaitCountsTheRestOfALargeBatch(t *testing.T) {
 	}
 }
 
-func TestHaltedSecretIsNotOfferedAnUndo(t *testing.T) {
-	r := api.Rollout{Kind: api.RolloutModule, Module: "web", State: api.RolloutHalted}
-	r.From = api.Revision{Version: 1, Secrets: map[string]int64{"key": 1}}
-	r.To = api.Revision{Version: 1, Secrets: map[string]int64{"key": 2}}
-	const want = "set a working value with muster secret set, or retry with muster rollout resume web"
+func TestHaltedSecretNamesItsWaysOut(t *testing.T) {
+	r := api.Rollout{ID: "r1", Kind: api.RolloutInputs, Module: "web", State: api.RolloutHalted, Inputs: []string{"secret_key"}}
+	const want = `correct the secret key, or run "muster rollout resume r1" or "muster rollout undo r1"`
 	if got := new(cmdutil.App).HintFor(rolloutFailure(r)); got != want {
 		t.Errorf("got hint %q, want %q", got, want)
 	}
