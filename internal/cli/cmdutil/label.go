@@ -106,7 +106,13 @@ func (l Labeler[T]) NewCommand(a *App, c *cobra.Command) *cobra.Command {
 		if !a.Flags.Wait {
 			return nil
 		}
-		return a.WaitUntil(c.Context(), l.Wait(f, change))
+		if err := a.WaitUntil(c.Context(), l.Wait(f, change)); err != nil {
+			return err
+		}
+		if !a.Structured() {
+			fmt.Fprintln(a.Stdout, "done")
+		}
+		return nil
 	})
 	return c
 }

@@ -1,0 +1,74 @@
+package cli_test
+
+import (
+	"slices"
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/sim/dev"
+)
+
+// newInputFleet starts three nodes with the module app, which is unhealthy while its value or label is "bad".
+// rollout is the module's field of that name.
+func newInputFleet(t *testing.T, rollout string) *clitest.Fleet {
+	f := clitest.StartNodes(t, 3, func(cfg *dev.Config) {
+		cfg.Probe = func(target agent.Target) agent.Probe {
+			if slices.Contains(target.Command, "bad") {
+				return agent.Probe{Reason: "bad argument"}
+			}
+			return agent.Probe{Healthy: true, CaughtUp: true}
+		}
+	})
+	f.Expect(cmdutil.ExitOK, "one", "secret set key")
+	f.Succeed("module add " + f.WriteFile("app.yaml", `
+module: app
+place: {each_node: true}
+values: {mode: ok}
+rollout: `+rollout+`
+health: {command: [check, "{{ values.mode }}", '{{ node.labels.zone | default "a" }}']}
+resources:
+- file: {path: /etc/app, secret: true, template: "{{ secret_key }}"}
+- service: {name: app, restart_on: ["file:/etc/app"]}
+`) + clitest.Wait)
+	return f
+}
+
+func TestBadValueIsRolledBackUntilItIsChanged(t *testing.T) {
+	t.Parallel()
+	f := newInputFleet(t, "{deadline: 5s}")
+	set := func(value string) string {
+		return "machine config set web1 " + f.WriteFile("own.yaml", "values: {mode: "+value+"}") + clitest.Wait
+	}
+	f.Expect(cmdutil.ExitFailed, "", set("bad"), "value mode was rolled back")
+	f.Eventually("rollout ls app", `back to the earlier value mode +completed`)
+	f.Succeed("status", "the change of value mode was rolled back: app-\\w+ on web1")
+	f.Expect(cmdutil.ExitFailed, "", set("bad"), "value mode was rolled back")
+	f.Expect(cmdutil.ExitFailed, "", "rollout resume app"+clitest.Wait, "value mode was rolled back")
+
+	f.Succeed(set("fast"), "done")
+	f.Succeed("rollout status app"+clitest.Wait, "change +value mode", "started .* by admin")
+	f.Eventually("status", "Nothing needs attention")
+}
+
+func TestBadLabelHaltsAtItsCanary(t *testing.T) {
+	t.Parallel()
+	f := newInputFleet(t, "{deadline: 5s, auto_rollback: false}")
+	f.Expect(cmdutil.ExitFailed, "", "machine label web1 web2 web3 zone=bad"+clitest.Wait, "label zone to app (has|is) halted")
+	f.Succeed("rollout ls", `label zone +halted +0/3 +1 `)
+	f.Succeed("rollout undo app --dry-run", "would undo the rollout of label zone to app")
+	f.Succeed("rollout undo app"+clitest.Wait, "done")
+	f.Succeed("machine label web1 web2 web3 zone=b"+clitest.Wait, "done")
+	f.Eventually("status", "Nothing needs attention")
+}
+
+func TestSecretCanBeFollowedAndUndone(t *testing.T) {
+	t.Parallel()
+	f := newInputFleet(t, "{}")
+	f.Expect(cmdutil.ExitOK, "two", "secret set key"+clitest.Wait, "done")
+	f.Succeed("rollout ls app", `secret key +completed +3/3`)
+	f.Succeed("rollout undo app"+clitest.Wait, "done")
+	f.Succeed("rollout ls app", `back to the earlier secret key +completed +3/3`)
+	f.Eventually("status", "the change of secret key was rolled back: undone by")
+}
