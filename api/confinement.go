@@ -96,5 +96,8 @@ const HiddenNode = "(hidden)"
 // OnlyOn reports whether r is a rollout over nodes, such as reboots or upgrades, and every one of
 // its nodes is in the given set of node IDs.
 func (r Rollout) OnlyOn(nodes map[string]bool) bool {
+	if r.Kind == RolloutOwn {
+		return nodes[r.Own.NodeID]
+	}
 	return len(r.Nodes) > 0 && !slices.ContainsFunc(r.Nodes, func(n RolloutNode) bool { return !nodes[n.ID] })
 }

@@ -132,6 +132,8 @@ type OwnDeclaration struct {
 	Generation int64     `json:"generation"` // the first NodeDeclaration.Generation that includes this declaration
 	DeclaredAt time.Time `json:"declared_at"`
 	DeclaredBy string    `json:"declared_by"`
+	// Rollout is the ID of the rollout that has yet to verify the resources. It is empty once they are verified.
+	Rollout string `json:"rollout_id,omitempty"`
 	// Reverted is set if the agent could not confirm this declaration, and so reverted it. The
 	// previous declaration stays in effect until an operator declares again or sends
 	// CommandReportNow.

@@ -73,6 +73,7 @@ const (
 	RolloutModule RolloutKind = "module" // gives another version to the placements of one module
 	RolloutInputs RolloutKind = "inputs" // gives them other secrets, labels, values or lists of members
 	RolloutReboot RolloutKind = "reboot" // reboots nodes, optionally into another image, or patches them
+	RolloutOwn    RolloutKind = "own"    // changes the resources that are declared directly on one node
 )
 
 // RolloutState is the lifecycle state of a rollout.
@@ -125,6 +126,8 @@ type Rollout struct {
 	Image           ImageRef      `json:"image,omitzero"`
 	DeadlineSeconds int           `json:"deadline_seconds,omitempty"`
 	Nodes           []RolloutNode `json:"nodes,omitempty"`
+	// Own describes a rollout of a node's own resources.
+	Own OwnChange `json:"own,omitzero"`
 	// Patch is set if a reboot rollout installs package updates. It must not be modified.
 	Patch *Patch `json:"patch,omitempty"`
 	// Recurring is set if the patch rollout started automatically in a maintenance window, so that
@@ -225,6 +228,9 @@ func (r Rollout) Title() string {
 	}
 	if r.Patch != nil {
 		return "patch rollout " + r.ID
+	}
+	if r.Kind == RolloutOwn {
+		return "rollout of the own resources of " + r.Own.Node
 	}
 	if r.Image.Name != "" {
 		return "rollout of image " + r.Image.Name

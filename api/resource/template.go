@@ -81,6 +81,16 @@ func eachVariable(template string, visit func(name string)) {
 	})
 }
 
+// TemplateVariables returns the names of the variables in the templates of d's files.
+func (d *Declaration) TemplateVariables() (names []string) {
+	for i := range d.Resources {
+		if f := d.Resources[i].File; f != nil {
+			eachVariable(f.Template, func(name string) { names = append(names, name) })
+		}
+	}
+	return names
+}
+
 // eachTag scans a template. It calls onVariable for each {{ name }}, and onText for everything else.
 // {{ "text" }} is a literal, which allows writing two braces. The result is the first syntax error
 // or error from onVariable, with its line number.

@@ -52,8 +52,9 @@ there. Secrets are compared and shown as hashes. An identical declaration change
 nothing, unless the agent reverted it because it failed or was not confirmed, in which case it
 is retried.
 
+A change of the resources is a rollout, which halts unless the node stays healthy.
 With --selector, the command lists what each node would lose before it asks. No disruption
-budget covers own resources, so it then changes one node at a time, waits for its result
+budget covers own resources, so it then changes one node at a time, waits for its verdict
 for up to 10 minutes, and stops at the first failure. --wait=false changes all at once.
 
 A resource that conflicts with a module on the node is rejected. So are actions and
@@ -128,7 +129,7 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 			if err != nil {
 				return document.Locate(err)
 			}
-			conditions := []cmdutil.Condition{ownDeclarationIsApplied(f, n, updated.Generation)}
+			conditions := []cmdutil.Condition{ownDeclarationIsApplied(a, f, n, updated.Generation)}
 			if len(was.Declaration.Values)+len(d.Values) > 0 {
 				conditions = append(conditions, rolloutcmd.WaitForInputs(a, f, []string{module.ValuePrefix}, n.ID))
 			}
@@ -205,11 +206,11 @@ func unwrapOwnDeclaration(d *cmdutil.Document) ([]byte, error) {
 	return d.Unwrap("own.declaration", shown.Own.Declaration)
 }
 
-// ownDeclarationIsApplied is like generationIsApplied, but also fails if the control plane has recorded
-// that the agent reverted the resources declared directly on the node. The agent's latest report is not
-// enough to tell, because it may be about a later generation, and so no longer show the revert.
-func ownDeclarationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Condition {
-	applied := generationIsApplied(f, n, generation)
+// ownDeclarationIsApplied is like generationIsApplied, but then waits for the verdict of the rollout. It also
+// fails if the control plane has recorded that the agent reverted the resources declared directly on the node.
+// The agent's latest report may be about a later generation, and so no longer show the revert.
+func ownDeclarationIsApplied(a *cmdutil.App, f api.Fleet, n api.Node, generation int64) cmdutil.Condition {
+	applied, verified := generationIsApplied(f, n, generation), rolloutcmd.WaitForOwnResources(a, f, n.ID)
 	return func(ctx context.Context) (string, error) {
 		pending, err := applied(ctx)
 		if err != nil {
@@ -226,7 +227,7 @@ func ownDeclarationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.
 			err := fmt.Errorf("node %s reverted the declaration because it failed or was not confirmed", n.Name())
 			return "", cmdutil.WithHint(err, "muster "+resource.RetryCommand(n.Ref()))
 		}
-		return "", nil
+		return verified(ctx)
 	}
 }
 

@@ -339,6 +339,7 @@ To return to any other version, use "muster module use".
 Undoing the rollout of a secret, label, value or list gives the placements the earlier
 one. The new one stays set, and "muster status" shows that it is not in effect.
 
+Undoing a change of a node's own resources declares those that were last verified.
 Undoing an image upgrade reboots the upgraded nodes into their previous images. Undoing
 a plain reboot or a patch cancels the turns that have not begun. Updates stay installed.`,
 		Example: `  muster rollout undo web --dry-run
@@ -368,6 +369,9 @@ a plain reboot or a patch cancels the turns that have not begun. Updates stay in
 			}
 			if r.Kind == api.RolloutInputs {
 				restored = waitForInputRollback(a, f, r)
+			}
+			if r.Kind == api.RolloutOwn {
+				restored = WaitForOwnResources(a, f, r.Own.NodeID)
 			}
 			return a.PrintResultAndWait(c.Context(), r, restored, func(w io.Writer) {
 				fmt.Fprintf(w, "the %s is being undone\n", display.Clean(r.Title()))

@@ -80,6 +80,19 @@ func WaitForRollout(a *cmdutil.App, f api.Fleet, r *api.Rollout) cmdutil.Conditi
 	}
 }
 
+// WaitForOwnResources returns the condition that a node's own resources are verified.
+func WaitForOwnResources(a *cmdutil.App, f api.Fleet, nodeID string) cmdutil.Condition {
+	var r api.Rollout // the first that is seen, so that the wait fails if a later change supersedes it
+	return func(ctx context.Context) (string, error) {
+		d, err := f.Declaration(ctx, nodeID)
+		r.ID = cmp.Or(r.ID, cmdutil.OrZero(d.Own).Rollout)
+		if r.ID == "" {
+			return "", err
+		}
+		return WaitForRollout(a, f, &r)(ctx)
+	}
+}
+
 // checkReplacedVersion decides how the wait for a module version ends when the version is no longer
 // desired. It returns nil if the version's rollout completed before the version was replaced, and
 // otherwise an error. sawRollout says whether the caller has seen the rollout during this wait. If not,
@@ -159,7 +172,7 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 		pending = fmt.Sprintf("the %s: %s", d.Title(), display.RolloutProgress(d.Rollout))
 		if steps := currentSteps(d); len(steps) > 0 {
 			pending += "; " + api.JoinNames(steps)
-		} else if d.Module != "" && len(d.Waits) > 0 {
+		} else if d.Kind != api.RolloutReboot && len(d.Waits) > 0 {
 			pending += "; " + d.Waits[0].Text // nothing is being updated, so say what prevents that
 		}
 		// While no node is being rebooted, the progress can stand still for days, for example outside a
@@ -342,6 +355,8 @@ func rolloutFailure(r api.Rollout) error {
 		hint = work.HaltAdvice(&r)
 	case r.State == api.RolloutHalted && r.Kind == api.RolloutModule:
 		hint = "add a corrected version, retry with muster rollout resume " + ref + ", or roll back with muster rollout undo " + ref
+	case r.State == api.RolloutHalted && r.Kind == api.RolloutOwn:
+		hint = "set a corrected declaration, retry with muster rollout resume " + ref + ", or roll back with muster rollout undo " + ref
 	case r.State == api.RolloutHalted:
 		hint = "fix the cause, then run muster rollout resume " + ref
 	}

@@ -36,6 +36,9 @@ func rolloutName(o api.Rollout) string {
 	if o.Module != "" {
 		return o.Module + ": " + explain.RolloutChange(o)
 	}
+	if o.Kind == api.RolloutOwn {
+		return "Change of the " + explain.RolloutChange(o)
+	}
 	if o.Patch != nil {
 		return "Patching of " + api.Count(o.Total, "node") + ": " + explain.RolloutChange(o)
 	}
@@ -454,6 +457,8 @@ var rolloutActions = []*action{{
 		case o.Kind == api.RolloutInputs:
 			d.Text = "Another rollout gives the placements their earlier " + api.DescribeInputs(o.Inputs) +
 				". The new one stays set, but is not in effect."
+		case o.Kind == api.RolloutOwn:
+			d.Text = "The node returns to the resources that were last verified, without the access that has been revoked since."
 		case o.Patch != nil && o.Image.Name == "":
 			d.Text = "Turns that have not begun are canceled. Updates stay installed."
 		case o.Image.Name != "":

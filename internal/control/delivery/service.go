@@ -61,6 +61,7 @@ func New(
 		quorums: quorums, planning: planning, grants: grants, power: power, nodes: nodes,
 	}
 	s.outageAfter = cmp.Or(outageAfter, DefaultOutageAfter)
+	planning.ControlOwnRollout = controlOwnRollout
 	s.flaps = newFlapTracker()
 	s.History.OnChange(s.generations.clear)
 	s.History.OnChange(s.idle.AllChanged)

@@ -109,7 +109,8 @@ var RetentionRules = []retentionRule{
 	{"blueprints", fmt.Sprintf("The last %d, or as many as fit in %d MiB, but at least %d. They are deleted %[3]d at a time. "+
 		"Most are stored as the changes to their parent.",
 		store.MaxBlueprints, store.MaxBlueprintBytes>>20, store.BlueprintBatch)},
-	{"rollouts", fmt.Sprintf("The last %d of each module, and of reboots. Also those that are active or can be undone.", store.MaxRolloutHistory)},
+	{"rollouts", fmt.Sprintf("The last %d of each module, of reboots, and of nodes' own resources. Also those that are active or can be undone.",
+		store.MaxRolloutHistory)},
 	{"placements", "Until " + days(store.HistoryRetention) + " after their removal. Those lost with an expunged node or disk are kept with it."},
 	{"moves", "Until " + days(store.HistoryRetention) + " after they end."},
 	{"modules", "One per version that an operator or key added. Kept, because a version number must never get another meaning."},

@@ -40,6 +40,9 @@ func findStartCause(t *store.Tx, r api.Rollout, b *api.Blueprint) (api.Cause, er
 		return api.Cause{}, nil
 	case r.Kind == api.RolloutInputs:
 		return findInputCause(t, r, b)
+	case r.Kind == api.RolloutOwn:
+		own, err := store.FindOwnDeclaration(t, r.Own.NodeID)
+		return api.Cause{By: own.DeclaredBy}, err
 	}
 	return db.FindCause(t, "module/"+r.Module, actionSetDesiredModule, "")
 }

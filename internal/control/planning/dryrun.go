@@ -242,7 +242,7 @@ func assumeVersion(ctx context.Context, v api.ModuleVersion) {
 
 // assumeUndo tells a dry run what undoing a rollout would do.
 func assumeUndo(ctx context.Context, t *store.Tx, r api.Rollout) error {
-	if !api.IsDryRun(ctx) {
+	if !api.IsDryRun(ctx) || r.Kind == api.RolloutOwn {
 		return nil
 	}
 	if r.Kind == api.RolloutInputs {

@@ -12,6 +12,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/ratelimit"
+	"muster.internal/internal/control/store"
 )
 
 var (
@@ -26,7 +27,7 @@ SELECT generation, finished_at, reported_at, digest, `+selectOutline+` FROM node
 // the table node_mirrors, its latest report on the health of its placements.
 const (
 	NewestReportSlot = "newest"
-	HealthMirror     = "health"
+	HealthMirror     = store.HealthMirror
 )
 
 // Limits for detecting reordered apply reports. A report older than the stored one was

@@ -51,6 +51,7 @@ WHERE n.state <> 'decommissioned' AND `+store.IsOpenCritical+`
 	desiredVersionsQuery = db.Define("fleet/desired-versions", `SELECT name, version FROM modules WHERE desired`)
 	anyLeavingDiskQuery  = db.Define("fleet/leaving-disk", `
 SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
+	anyOwnChangeQuery    = db.Define("fleet/own-change", `SELECT 1 FROM own_declarations WHERE rollout IS NOT NULL LIMIT 1`)
 	firstAuditEntryQuery = db.Define("audit/first", `SELECT hash FROM (`+db.SelectWithExcerpts(`seq = 1`)+`) given`)
 	liveClaimsQuery      = db.Define("claims/live", store.SelectClaims+` WHERE c.state <> 'released' ORDER BY c.node_id, c.disk_id, c.holder`)
 )
@@ -100,6 +101,7 @@ type FleetNode struct {
 	Lagging         map[int64]int64
 	Own             resource.Declaration // the resources in effect that are declared directly on the node, not by a module
 	OwnReverted     bool                 // its agent has reverted a newer version of Own
+	OwnChange       *planner.OwnChange   // without the agent's reports; nil if Own is verified
 	DeliveryFailure *api.DeliveryFailure
 	KeyHolder       bool      // an admin has allowed it to run the control plane
 	Held            bool      // its agent keeps a declaration that the database lost
@@ -241,14 +243,13 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 		return err
 	}
 	state.Planned = state.Blueprint != nil || len(state.Modules) > 0
-	// Even without modules, the planner is needed to remove a disk or to drain a member of a trust quorum.
-	if !state.Planned {
-		if state.Planned, err = r.Get(anyLeavingDiskQuery, nil, new(int)); err != nil {
-			return err
+	// Even without modules, the planner is needed to remove a disk, to drain a member of a trust quorum, or
+	// to verify a node's own resources.
+	for _, q := range []*db.Query{anyLeavingDiskQuery, store.AnyDrainingMemberQuery, anyOwnChangeQuery} {
+		if state.Planned {
+			break
 		}
-	}
-	if !state.Planned {
-		if state.Planned, err = r.Get(store.AnyDrainingMemberQuery, nil, new(int)); err != nil {
+		if state.Planned, err = r.Get(q, nil, new(int)); err != nil {
 			return err
 		}
 	}

@@ -1,6 +1,7 @@
 package planning
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -100,6 +101,11 @@ func (f *FleetReader) buildInputIn(
 		}
 		if n.Disconnected {
 			n.InitrdOnlyImage, n.LastContact = node.InitrdOnlyImage, lastContact(node, now)
+		}
+		if node.OwnChange != nil {
+			n.OwnChange = new(*node.OwnChange)
+			n.OwnChange.Report, n.OwnChange.Health = *cmp.Or(node.Report, &resource.Report{}), node.Health
+			n.OwnChange.HasChecks = len(node.Own.Checks) > 0
 		}
 		addClaims(n, node.Claims)
 		n.Boot.OtherWork = state.Obstacles[node.ID].Item.String()

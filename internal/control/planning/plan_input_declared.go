@@ -6,12 +6,14 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/quorums"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/planner"
 )
 
 var (
 	plannedGenerationQuery = db.Define("fleet/planned", `SELECT COALESCE(max(planned), 0) FROM declarations WHERE node_id = $1`)
 	fleetLaggingQuery      = db.Define("fleet/lagging", `SELECT node_id, generation, planned FROM declarations WHERE lagging`)
-	fleetOwnQuery          = defineNodeQuery("fleet/own-declarations", "node_id", `SELECT node_id, state, digest FROM own_declarations WHERE %s`)
+	fleetOwnQuery          = defineNodeQuery("fleet/own-declarations", "node_id", `
+SELECT node_id, state, digest, generation, rollout FROM own_declarations WHERE %s`)
 	// openQuorumsQuery lists the name and the revision of each quorum that is not closed.
 	openQuorumsQuery = db.Define("quorums/open", `SELECT name, rev FROM quorums WHERE NOT closed ORDER BY name`)
 )
@@ -42,9 +44,13 @@ func (f *FleetReader) loadDeclarations(r *nodeScope, all []FleetNode, indexByID 
 	if err := r.Each(fleetOwnQuery, nil, func(scan db.Scan) error {
 		var id, state string
 		var digest []byte
-		err := scan(&id, &state, &digest)
+		var change planner.OwnChange
+		err := scan(&id, &state, &digest, &change.Generation, db.JSON(&change.Rollout))
 		if i, exists := indexByID[id]; exists {
 			all[i].OwnReverted = state == store.OwnReverted
+			if change.Rollout.ID != "" {
+				change.Reverted, all[i].OwnChange = all[i].OwnReverted, &change
+			}
 			cached, revision := f.cacheFor(id), state+string(digest)
 			if cached.ownRevision != revision {
 				cached.ownRevision = revision

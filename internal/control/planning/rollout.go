@@ -124,7 +124,7 @@ func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
 	if err != nil {
 		return err
 	}
-	firstNode := ""
+	firstNode := r.Own.NodeID
 	if len(r.Nodes) > 0 {
 		firstNode = r.Nodes[0].ID
 	}
@@ -149,6 +149,9 @@ func leavesHistory(r api.Rollout) bool {
 // of the new rollout r. Rollouts that are still in the blueprint b stay, because they are active or can still
 // be undone.
 func pruneRollouts(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
+	if r.Kind == api.RolloutOwn && b.Rollouts[len(b.Rollouts)-1].ID != r.ID {
+		return nil // a plan can start one for every node, so only its last prunes
+	}
 	all, err := findRollouts(t, rolloutSummariesQuery, r.Module)
 	if err != nil {
 		return err
@@ -215,6 +218,9 @@ func applyRolloutChange(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error
 	if r.State == api.RolloutRolledBack && r.Kind == api.RolloutModule {
 		return restoreDesiredVersion(t, r)
 	}
+	if r.State == api.RolloutCompleted && r.Kind == api.RolloutOwn {
+		return t.VerifyOwnDeclaration(r)
+	}
 	return nil
 }
 
@@ -236,6 +242,9 @@ func auditRollout(t *store.Tx, action string, r api.Rollout, reason string) (seq
 		if len(r.Nodes) == 1 {
 			d["node"] = r.Nodes[0].Title
 		}
+	}
+	if r.Kind == api.RolloutOwn {
+		d["node"] = r.Own.Node
 	}
 	if reason != "" {
 		d["reason"] = reason
@@ -407,7 +416,12 @@ func (s *Service) describeStarted(ctx context.Context, ref string) (d api.Rollou
 		}
 	}
 	if isMissing {
-		return d, loadErr
+		// The planner may have yet to start the rollout of a node's own resources.
+		i := slices.IndexFunc(in.Nodes, func(n planner.Node) bool { return n.OwnChange != nil && n.OwnChange.Rollout.ID == ref })
+		if i < 0 {
+			return d, loadErr
+		}
+		r = in.Nodes[i].OwnChange.Rollout
 	}
 	d = planner.DescribeRollout(in, r)
 	if r.Patch != nil {

@@ -206,7 +206,7 @@ func (s *Service) transitionRollout(
 		next, allowed := lifecycle.ApplyRollout(r.State, c.event)
 		resumesCompleted := c.event == lifecycle.ResumeRollout && !c.force && r.State == api.RolloutCompleted
 		switch {
-		case c.ignoreWindows && r.Module != "":
+		case c.ignoreWindows && r.Kind != api.RolloutReboot:
 			return api.Invalid("ignore_windows", "the %s does not wait for maintenance windows; "+
 				"see what it waits for with muster rollout status", r.Title())
 		case r.Revokes && c.event != lifecycle.ResumeRollout:
@@ -229,6 +229,10 @@ func (s *Service) transitionRollout(
 		case r.Patch != nil && r.State.Ended() && !r.ChangedImages():
 			return c.refuse(r, "it has ended, and updates are never uninstalled; "+
 				"to return a package to an earlier version, declare that version")
+		case r.Kind == api.RolloutOwn:
+			if err := s.ControlOwnRollout(t, r, c.event); err != nil {
+				return err
+			}
 		case !inTarget && r.Kind == api.RolloutReboot:
 			return c.refuse(r, "a later reboot has started since; select an image with muster machine reboot --image")
 		case !inTarget && r.Kind == api.RolloutInputs:

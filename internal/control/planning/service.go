@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/software"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/control/task"
 )
 
@@ -21,6 +22,8 @@ type Service struct {
 	netboot  *netboot.Service
 	software *software.Service
 	rehearse RehearseFunc
+	// ControlOwnRollout changes a node's own declaration for an operator's event on its rollout. Package delivery sets it.
+	ControlOwnRollout func(*store.Tx, api.Rollout, api.Event) error
 
 	loop         *planLoop
 	planDuration prometheus.Histogram

@@ -13,7 +13,7 @@ import (
 
 var (
 	getOwnDeclarationQuery = db.Define("own-declarations/get", `
-SELECT generation, state, declared_at, declared_by, digest, sealed, fallback FROM own_declarations WHERE node_id = $1`)
+SELECT generation, state, declared_at, declared_by, digest, sealed, fallback, verified, rollout FROM own_declarations WHERE node_id = $1`)
 	activeOwnDeclarationsQuery = db.Define("own-declarations/active", `
 SELECT o.node_id, o.state, o.sealed, o.fallback FROM own_declarations o
 WHERE NOT EXISTS (SELECT 1 FROM nodes n WHERE n.node_id = o.node_id AND (n.state = 'decommissioned' OR n.policy = 'expunged'))`)
@@ -42,8 +42,9 @@ type OwnDeclarationRow struct {
 	Found  bool
 	Digest []byte
 
-	nodeID, state    string
-	sealed, fallback []byte
+	nodeID, state              string
+	sealed, fallback, verified []byte
+	rollout                    api.Rollout // zero once the resources are verified
 }
 
 func ownDeclarationOwner(nodeID string) string { return "own declaration " + nodeID }
@@ -52,8 +53,14 @@ func ownDeclarationOwner(nodeID string) string { return "own declaration " + nod
 // is no such row, the result's Found is false.
 func FindOwnDeclaration(from db.Querier, nodeID string) (o OwnDeclarationRow, err error) {
 	var at int64
-	o.Found, err = from.Get(getOwnDeclarationQuery, []any{nodeID}, &o.Generation, &o.state, &at, &o.DeclaredBy, &o.Digest, &o.sealed, &o.fallback)
-	o.nodeID, o.DeclaredAt, o.Reverted = nodeID, db.FromMicros(at), o.state == OwnReverted
+	o.Found, err = from.Get(getOwnDeclarationQuery, []any{nodeID},
+		&o.Generation, &o.state, &at, &o.DeclaredBy, &o.Digest, &o.sealed, &o.fallback, &o.verified, db.JSON(&o.rollout))
+	o.nodeID, o.DeclaredAt, o.Reverted, o.Rollout = nodeID, db.FromMicros(at), o.state == OwnReverted, o.rollout.ID
+	if o.Rollout == "" && o.Reverted {
+		o.verified = o.fallback
+	} else if o.Rollout == "" {
+		o.verified = o.sealed
+	}
 	return o, err
 }
 
@@ -149,6 +156,9 @@ func (t *Tx) PutOwnDeclaration(prev OwnDeclarationRow, d resource.Declaration) e
 	if _, err := t.Exec(putOwnDeclarationQuery, id, 0, ownPending, declaredAt, t.Caller.String(), digest, sealed, fallback); err != nil {
 		return err
 	}
+	if err := t.beginOwnRollout(prev, d); err != nil {
+		return err
+	}
 	generation, err := t.AmendDeclaration(id)
 	if err != nil {
 		return err
@@ -180,6 +190,11 @@ func (t *Tx) RetryOwnDeclaration(nodeID string) error {
 	if changed == 0 {
 		return nil
 	}
+	return t.RedeliverOwnDeclaration(nodeID)
+}
+
+// RedeliverOwnDeclaration gives the resources declared directly on a node a new generation, which the agent applies.
+func (t *Tx) RedeliverOwnDeclaration(nodeID string) error {
 	generation, err := t.AmendDeclaration(nodeID)
 	if err != nil {
 		return err

@@ -115,7 +115,7 @@ func binaryColumns(t *testing.T, s *Fixture) map[string][]string {
 func fillSealedColumns(t *testing.T, s *Fixture) {
 	ctx := t.Context()
 	node := Must[api.Registration](t)(s.Registration.Registration(ctx, MachineNo(1).UUID)).NodeID
-	ExecSQL(t, s, "UPDATE own_declarations SET fallback = sealed")
+	ExecSQL(t, s, "UPDATE own_declarations SET fallback = sealed, verified = sealed")
 	ExecSQL(t, s, "UPDATE node_holds SET generation = 50")
 	if err := s.At(StartTime, api.Caller{NodeID: node}).SetLinkDigests(ctx, api.DeclarationDigests{Digests: map[string]string{}}); err != nil {
 		t.Fatal(err)

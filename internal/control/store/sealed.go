@@ -26,6 +26,7 @@ var SealedColumns = []*SealedColumn{
 	sealedColumn("node_holds", "digests", "digests %s", "node_id", ""),
 	sealedColumn("own_declarations", "sealed", "own declaration %s", "node_id", ""),
 	sealedColumn("own_declarations", "fallback", "own declaration %s", "node_id", ""),
+	sealedColumn("own_declarations", "verified", "own declaration %s", "node_id", ""),
 	sealedColumn("providers", "sealed", "provider %s", "name", ""),
 	sealedColumn("registrations", "user_data", userDataOwner+"%s", "server_uuid", ""),
 	sealedColumn("root_passwords", "sealed", "%s/root-password", "server_uuid", ""),

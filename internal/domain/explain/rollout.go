@@ -16,6 +16,8 @@ func RolloutChange(r api.Rollout) string {
 		return r.Patch.Describe()
 	case r.Image.Name != "":
 		return "image " + r.Image.Name
+	case r.Kind == api.RolloutOwn:
+		return "own resources of " + r.Own.Node
 	case r.Kind == api.RolloutReboot && r.RollbackOf != "":
 		return "back to the previous images"
 	case r.Kind == api.RolloutInputs && r.RollbackOf != "":

@@ -153,6 +153,11 @@ func describeCurrent(in Input, r api.Rollout) api.RolloutDetail {
 		d.Waits = rebootWaits(in, r)
 		return d
 	}
+	if r.Kind == api.RolloutOwn {
+		_, report := Plan(in)
+		d.Waits = slices.DeleteFunc(report.Waits, func(l api.PlanLine) bool { return l.Rollout != r.ID })
+		return d
+	}
 	p := loadPlan(&in, newInvalidDeclarations())
 	p.loadInputRollouts()
 	mod := p.moduleState(r.Module)

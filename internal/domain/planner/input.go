@@ -80,6 +80,7 @@ type Node struct {
 	Planned      int64               // the node's generation in the blueprint from which its newest declaration was made
 	Own          blueprint.Own       // resources declared directly on the node; no module may conflict with them
 	OwnDisks     []blueprint.OwnDisk // the disks that Own mounts, even those that are no longer in Disks
+	OwnChange    *OwnChange          // nil unless a change of Own has yet to be verified
 	Seen         *Seen               // nil if the agent has never reported
 
 	// EvidenceLeeway is added to MaxEvidenceAge, the age up to which the planner relies on this node's

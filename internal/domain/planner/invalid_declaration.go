@@ -141,7 +141,7 @@ func validityDigest(in *Input) (sum [sha256.Size]byte) {
 		if s := n.Seen; s != nil {
 			entry.Profile, entry.Capacity, entry.Disks = s.Profile, s.Capacity, s.Disks
 		}
-		entry.Node.Seen, entry.Node.Disconnected = nil, false
+		entry.Node.Seen, entry.Node.OwnChange, entry.Node.Disconnected = nil, nil, false
 		entry.Node.Floor, entry.Node.Planned = 0, 0
 		_ = encoder.Encode(entry)
 	}

@@ -215,6 +215,7 @@ func loadPlanIn(memory *passMemory, in *Input, invalid *invalidDeclarations) *pl
 	// Nodes that are rebooting or being withdrawn from DNS use the fleet's disruption budget, so
 	// markRebooting and loadZone precede countUnavailable. avoidFaulty, which keeps new placements off
 	// nodes with hardware faults, needs the size of the fleet, which countUnavailable finds.
+	p.loadOwnRollouts() // before markRebooting, which keeps pointers into p.rollouts
 	p.markRebooting()
 	p.loadZone()
 	p.countUnavailable()
@@ -306,6 +307,9 @@ func (p *plan) recordOutcome() {
 	// These run last, because they explain a stalled rollout or an overdue placement by quoting the waits
 	// that the earlier steps have reported.
 	p.finishRollouts()
+	for i := range p.rollouts {
+		p.advanceOwnRollout(&p.rollouts[i])
+	}
 	p.reportLostSpread()
 	p.trackPhases()
 }

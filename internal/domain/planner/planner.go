@@ -57,7 +57,7 @@ type plan struct {
 
 	moduleRollouts  map[string]*api.Rollout // the latest rollout of each module's version
 	inputRollouts   []*moduleRollout        // the rollouts of all modules' inputs, oldest first
-	rollouts        []api.Rollout           // the reboot rollouts
+	rollouts        []api.Rollout           // the rollouts of reboots, and of nodes' own resources
 	reboots         []*rebootRollout        // the reboot rollouts that have not ended
 	rolloutsChanged bool
 	guests          []*api.Guest

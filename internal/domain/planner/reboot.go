@@ -82,7 +82,7 @@ func (p *plan) markRebooting() {
 	for i := range p.rollouts {
 		r := &p.rollouts[i]
 		p.reportSkippedNodes(r)
-		if r.State.Ended() {
+		if r.Kind != api.RolloutReboot || r.State.Ended() {
 			continue
 		}
 		if !p.input.previewSkipsWaits { // a preview does not simulate reboots

@@ -280,7 +280,7 @@ const (
 	placementUpdated          lineKind = "%s on %s is updated to version %d (from %d)"
 )
 
-// Rollouts of reboots and patches.
+// Rollouts of reboots, patches and nodes' own resources.
 const (
 	updatesConfirmed        lineKind = "node %s has confirmed its updates"
 	imageUndoStarted        lineKind = "%s starts: it returns %s to the previous image"
@@ -302,4 +302,6 @@ const (
 	turnAwaitsProbe         lineKind = "node %s has to confirm its health"
 	earlierRebootUnfinished lineKind = "node %s has not finished an earlier reboot; power-cycle it if it is stuck"
 	turnWaits               lineKind = "node %s cannot %s yet: %s"
+	ownRolloutProgressed    lineKind = "the %s %s"
+	ownRolloutWaits         lineKind = "node %s is not verified yet: %s"
 )

@@ -57,6 +57,6 @@ func TestOwnServiceThatDiedNeedsAttention(t *testing.T) {
 		cfg.Probe = func(agent.Target) agent.Probe { return agent.Probe{Reason: "db.service failed (exit 1)"} }
 	})
 	f.AddNode("SIM00001", "web1")
-	f.Succeed("machine config set web1 --wait " + f.WriteFile("own.yaml", "resources: [{service: {name: db}}]"))
+	f.Succeed("machine config set web1 " + f.WriteFile("own.yaml", "resources: [{service: {name: db}}]"))
 	f.Eventually("status", "its own declaration is unhealthy: db.service failed")
 }

@@ -265,6 +265,7 @@ func (w *simulation) repairRollouts() {
 func (w *simulation) findRepairSteps(target *api.Blueprint) (steps []string) {
 	for _, r := range target.Rollouts {
 		switch v := w.versions[imageOf(r.Module, r.To.Version)]; {
+		case r.Kind == api.RolloutOwn: // a jammed file fails it for good; see checkOwnFileReleased
 		case v != nil && v.defect != "":
 			steps = append(steps, fmt.Sprintf("deploy %s %d", r.Module, w.newestVersion(r.Module)+1))
 		case r.State == api.RolloutStalled && slices.ContainsFunc(r.Nodes, w.isIndispensable):
@@ -321,6 +322,9 @@ func (w *simulation) newestVersion(name string) (newest int64) {
 // the desired version with the current secret.
 func (w *simulation) checkRolloutsConverged(target *api.Blueprint, report api.PlanReport) {
 	for _, r := range target.Rollouts {
+		if r.Kind == api.RolloutOwn && r.State == api.RolloutHalted {
+			continue // the operator's own resources may fail, and block nothing else
+		}
 		refused := slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Module == r.Module })
 		isStuck := !r.State.Ended() && !refused && len(r.Deferred) == 0
 		if r.State == api.RolloutHalted || isStuck {

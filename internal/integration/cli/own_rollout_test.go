@@ -1,0 +1,50 @@
+package cli_test
+
+import (
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/sim/dev"
+)
+
+const ownUser = "- user: {name: alice, groups: [sudo]}\n"
+
+func TestOwnChangeThatBreaksPlacementHaltsAndIsUndone(t *testing.T) {
+	t.Parallel()
+	var broken atomic.Bool // the placements fail while a node runs the service "bad"
+	f := clitest.StartNodes(t, 2, func(cfg *dev.Config) {
+		cfg.Probe = func(target agent.Target) agent.Probe {
+			if target.ID == resource.OwnPart {
+				broken.Store(slices.Contains(target.Running, "service:bad.service"))
+			} else if broken.Load() {
+				return agent.Probe{Reason: "its port is taken"}
+			}
+			return agent.Probe{Healthy: true, CaughtUp: true}
+		}
+	})
+	f.Succeed("module add " + f.WriteFile("app.yaml", "module: app\nplace: {each_node: true}\nresources: [{service: {name: app}}]") + clitest.Wait)
+	declare := func(resources string) string {
+		return "machine config set --selector registration=approved --yes " + f.WriteFile("own.yaml", "resources:\n"+resources)
+	}
+	f.Succeed(declare("- service: {name: good}\n" + ownUser))
+
+	f.Succeed("rollout budget set --min-healthy 1h")
+	f.Expect(cmdutil.ExitFailed, "", declare("- service: {name: bad}\n"), "number 1 of 2.*has halted: .*became unhealthy: its port is taken")
+	f.Eventually("status", "rollout of the own resources of .*halted")
+	halted := f.LatestRollout()
+	f.Succeed("rollout resume " + halted.ID)
+	f.Eventually("rollout ls", "progressing")
+
+	f.Succeed("rollout budget set --min-healthy 0s")
+	f.Succeed("rollout undo --yes " + halted.ID + clitest.Wait)
+	shown := f.Succeed("machine config show "+halted.Own.NodeID, "good")
+	if strings.Contains(shown, "sudo") {
+		t.Errorf("after the undo, the declaration is:\n%s\nwant it without the revoked group", shown)
+	}
+}
