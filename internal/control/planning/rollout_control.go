@@ -211,7 +211,7 @@ func (s *Service) transitionRollout(
 				"see what it waits for with muster rollout status", r.Title())
 		case r.Revokes && c.event != lifecycle.ResumeRollout:
 			return c.refuse(r, "it takes access away; to grant that again, set another value")
-		case resumesCompleted && inTarget && (hasUnverified(b, r.Module) || r.WithholdsInputs()):
+		case resumesCompleted && inTarget && hasRetries(b, r):
 			// A new ResumedAt makes the planner retry the placements that were reverted, and the inputs that
 			// were rolled back. The rollout stays completed, so that another failure on one node cannot roll
 			// back all the others.
@@ -284,12 +284,12 @@ func (c rolloutTransition) changesMoreThanState(r api.Rollout) bool {
 	return forces || exempts || len(c.accept) > 0
 }
 
-// hasUnverified reports whether any placement of the module in b has not yet stayed healthy for the
-// minimum time since it was started or restarted.
-func hasUnverified(b *api.Blueprint, module string) bool {
-	return slices.ContainsFunc(b.Nodes, func(n api.BlueprintNode) bool {
+// hasRetries reports whether the completed rollout r of blueprint b leaves something to try again: inputs that
+// were rolled back, or a placement that has not stayed healthy for the minimum time since it was started.
+func hasRetries(b *api.Blueprint, r api.Rollout) bool {
+	return r.WithholdsInputs() || slices.ContainsFunc(b.Nodes, func(n api.BlueprintNode) bool {
 		return slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool {
-			return p.Module == module && p.Unverified != nil
+			return p.Module == r.Module && p.Unverified != nil
 		})
 	})
 }

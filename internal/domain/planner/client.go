@@ -163,7 +163,8 @@ func (p *plan) clientWait(l *leaver, r placementRef) (reason string, needsPerson
 	isCurrent, hasLive := p.inspectList(l, r, key)
 	isPeer := pl.Module == l.pl.Module
 	isOnlyOther := len(l.live) == 1 && l.live[pl.ID] != nil
-	if isCurrent || isPeer && (hasLive || isOnlyOther) {
+	isServedPeer := isPeer && (hasLive || isOnlyOther)
+	if isCurrent || isServedPeer {
 		return "", false
 	}
 	client := pl.Name + " on " + n.title()
@@ -198,7 +199,8 @@ func (p *plan) inspectList(l *leaver, r placementRef, key string) (isCurrent, ha
 	s := n.seen()
 	isApplied := s != nil && s.Reconciled >= n.planned.Generation && !n.isConfigPaused()
 	for id, member := range l.live {
-		hasLive = hasLive || isLive(id) && (isApplied || member.Replaces != l.pl.ID)
+		isKnown := isApplied || member.Replaces != l.pl.ID
+		hasLive = hasLive || isLive(id) && isKnown
 	}
 	return isApplied && l.pl.Unlisted != "", hasLive
 }

@@ -84,7 +84,8 @@ func Health(in Input) api.FleetHealth {
 		for _, r := range b.Rollouts {
 			// The rollout of the version comes first in the list, and first in importance until it has ended.
 			isChosen := r.Kind == api.RolloutInputs && !r.Automatic && !r.State.Ended()
-			if r.Module == name && (r.Kind == api.RolloutModule || isChosen && s.Rollout.Ended()) {
+			isShown := r.Kind == api.RolloutModule || isChosen && s.Rollout.Ended()
+			if r.Module == name && isShown {
 				s.Rollout = r.State
 			}
 		}

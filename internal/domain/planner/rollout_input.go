@@ -264,9 +264,10 @@ func (t *inputTracker) pinInputs(r placementRef) {
 		if !found {
 			value = t.p.desiredInput(n, pl, name)
 		}
-		// An unproven secret must not spread through new placements.
-		if open, isOpen := t.findOpen(name, value); !found && isStarting && isOpen && classOf(name).secret {
-			value = open.From
+		if !found && isStarting && api.IsSecretInput(name) {
+			if open, isOpen := t.findOpen(name, value); isOpen {
+				value = open.From // an unproven secret must not spread through new placements
+			}
 		}
 		next.SetInput(name, value)
 	}
@@ -438,7 +439,8 @@ func (t *inputTracker) changeStarting() {
 			}
 			// A placement that has never run makes a poor canary, unless it was started to be one.
 			isCanary := mr.updateSlots() > 0 && (pl.Unverified.Restarted || pl.Replaces != "")
-			mayChange := len(pl.Unverified.Rollouts) == 0 && (mr.isAutomatic() || mr.canaryPassed() || isCanary)
+			isDue := mr.isAutomatic() || mr.canaryPassed() || isCanary
+			mayChange := isDue && len(pl.Unverified.Rollouts) == 0
 			if mr.changesVersion() {
 				mayChange = pl.Version == t.mod.target
 			}
@@ -471,6 +473,7 @@ func (t *inputTracker) tidy() {
 		inputs := names[r.ID]
 		slices.Sort(inputs)
 		about := subject{module: r.Module, rollout: r.ID}
+		isUnrecorded := r.Automatic && r.State == api.RolloutCompleted && r.RollbackOf == ""
 		switch {
 		case slices.Equal(inputs, r.Inputs):
 		case len(inputs) > 0 || mr.changesVersion():
@@ -478,7 +481,7 @@ func (t *inputTracker) tidy() {
 			if len(p.report.Done) == 0 {
 				p.reportDone(about, rolloutProgressed, describeRollout(r), r.Verified, r.Total)
 			}
-		case !r.State.Ended() || r.Automatic && r.State == api.RolloutCompleted || p.isStored(r.ProgressAt):
+		case !r.State.Ended() || isUnrecorded || p.isStored(r.ProgressAt):
 			isDropped := func(other *moduleRollout) bool { return other == mr }
 			t.mod.inputRollouts = slices.DeleteFunc(t.mod.inputRollouts, isDropped)
 			p.inputRollouts = slices.DeleteFunc(p.inputRollouts, isDropped)

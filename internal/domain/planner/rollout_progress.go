@@ -228,10 +228,11 @@ func (p *plan) measureProgress(mr *moduleRollout) progress {
 		}
 		updated := mr.isUpdated(pl)
 		c.mixed = c.mixed || !updated
+		isUnverified := pl.Unverified != nil && !mr.isVerifyingOther(pl)
 		switch v := pl.Unverified; {
 		case n.isStoppedByOperator(pl):
 			c.stopped++
-		case updated && !pl.IsSuspended() && (v == nil || mr.isVerifyingOther(pl)):
+		case updated && !pl.IsSuspended() && !isUnverified:
 			c.updated++
 			c.verified++
 		case updated && !pl.IsSuspended() && hasBegunVerification(n, v):
@@ -249,10 +250,10 @@ func (p *plan) measureProgress(mr *moduleRollout) progress {
 				c.failed++
 			}
 			if mr.isAutomatic() && p.isJudged(mr, n, pl) {
-				if v == nil || mr.isVerifyingOther(pl) {
-					c.proven++
-				} else {
+				if isUnverified {
 					c.revisited++
+				} else {
+					c.proven++
 				}
 			}
 		}
@@ -365,7 +366,8 @@ func (p *plan) finishRollout(mr *moduleRollout) {
 
 	// A completed rollout makes its revision count as known to work. So a rollout must not complete
 	// without a verified placement just because no node could take the revision.
-	wasPrevented := len(deferred) > 0 && !r.Automatic || wasRefused || r.State == api.RolloutHalted
+	awaitsNodes := len(deferred) > 0 && !r.Automatic
+	wasPrevented := awaitsNodes || wasRefused || r.State == api.RolloutHalted
 	untested := c.verified == 0 && wasPrevented
 	remaining := c.outdated + c.inFlight + missing + unremoved
 	timeout := max(mod.desired.Rollout.DeadlineTime()+p.minHealthy(mod.desired), minStallTime) + p.maxDNSWait()

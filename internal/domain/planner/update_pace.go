@@ -121,7 +121,7 @@ func (p *plan) updateWait(mr *moduleRollout, n *node, at int) (stopCause, string
 	isUrgent := p.isUrgent(mr, pl)
 	reason := p.deferReason(mr, n, pl)
 	switch {
-	case (repairs || isUrgent) && !n.isUnapproved() && n.input.Disconnected:
+	case repairs && !n.isUnapproved() && n.input.Disconnected:
 		return forRepair, "" // update it now, so that the node does not reconnect to the failed version
 	case isUrgent && !n.isUnapproved():
 		return forCatchUp, ""
