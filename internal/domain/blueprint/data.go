@@ -49,6 +49,12 @@ func HasData(p *api.BlueprintPlacement, m *module.Module) bool {
 	return hasStarted && !p.Abandoned && m.HoldsData()
 }
 
+// KeepsData is like HasData, but also heeds the module's desired version, which may be nil. A version
+// that declares data protects what the placement has written, even before the placement is updated.
+func KeepsData(p *api.BlueprintPlacement, running, desired *module.Module) bool {
+	return HasData(p, running) || desired != nil && HasData(p, desired)
+}
+
 // ProtectedData returns the data that forbids wiping a node, or one of its disks if disk is not "".
 // b may be nil.
 func ProtectedData(b *api.Blueprint, nodeID, disk string) (all []api.PlacementData) {
@@ -59,7 +65,7 @@ func ProtectedData(b *api.Blueprint, nodeID, disk string) (all []api.PlacementDa
 	for at := range n.Placements {
 		p := &n.Placements[at]
 		isSelected := disk == "" || p.Disk == disk
-		if isSelected && HasData(p, VersionIn(b, p)) {
+		if isSelected && KeepsData(p, VersionIn(b, p), desiredIn(b, p)) {
 			all = append(all, DataOf(n, p))
 		}
 	}
@@ -83,6 +89,18 @@ func FindNode(b *api.Blueprint, id string) *api.BlueprintNode {
 // VersionIn returns the module version that p runs, or nil if b does not have it.
 func VersionIn(b *api.Blueprint, p *api.BlueprintPlacement) *module.Module {
 	return findVersion(b, p.Module, p.Version)
+}
+
+// ReachedVersion returns the last version that all placements of the desired version m's module have
+// reached, or nil.
+func ReachedVersion(b *api.Blueprint, m *module.Module) *module.Module {
+	switch r := rolloutOf(b, m.Name); {
+	case r.State == api.RolloutCompleted && (r.Verified >= r.Total || r.To.Version != m.Version):
+		return findVersion(b, m.Name, r.To.Version)
+	case r.From.Version != 0:
+		return findVersion(b, m.Name, r.From.Version)
+	}
+	return nil
 }
 
 func findVersion(b *api.Blueprint, name string, version int64) *module.Module {
@@ -240,6 +258,8 @@ func (c *dataCheck) keeps(n *api.BlueprintNode, p *api.BlueprintPlacement) bool 
 		next = &n.Placements[i]
 	}
 	releasesDisk := func(d api.BlueprintDisk) bool { return d.ID == p.Disk && d.Ready }
+	// Another version may take a disk or give it up. The comparison of the versions below judges that.
+	followsVersion := next.Version != p.Version && (p.Disk == "" || next.Disk == "")
 	switch {
 	case next.State == api.PlacementLost: // an operator has expunged its node or disk
 		return true
@@ -252,7 +272,7 @@ func (c *dataCheck) keeps(n *api.BlueprintNode, p *api.BlueprintPlacement) bool 
 		next.AbandonedPath && !p.AbandonedPath,
 		next.AbandonedFor != p.AbandonedFor && next.AbandonedFor != 0:
 		return false // the next blueprint records a decision to abandon the data
-	case next.Disk != p.Disk, n.State == api.NodeDecommissioned, slices.ContainsFunc(n.Disks, releasesDisk):
+	case next.Disk != p.Disk && !followsVersion, n.State == api.NodeDecommissioned, slices.ContainsFunc(n.Disks, releasesDisk):
 		return false // the placement loses the disk or node that has the data
 	}
 

@@ -18,17 +18,26 @@ func IsExclusive(own, desired *module.Module) bool { return own.IsExclusive() ||
 // isExclusiveIn reports whether p, a placement of b, must not run twice. It takes the desired
 // version from the module's rollout in b.
 func isExclusiveIn(b *api.Blueprint, p *api.BlueprintPlacement) bool {
-	var desired *module.Module
+	return IsExclusive(VersionIn(b, p), desiredIn(b, p))
+}
+
+// desiredIn returns the version to which the rollout in b takes the module of p, or nil.
+func desiredIn(b *api.Blueprint, p *api.BlueprintPlacement) *module.Module {
+	r := rolloutOf(b, p.Module)
+	if r.State == api.RolloutRolledBack {
+		return findVersion(b, p.Module, r.From.Version)
+	}
+	return findVersion(b, p.Module, r.To.Version)
+}
+
+// rolloutOf returns the rollout of the named module's version in b, or the zero value.
+func rolloutOf(b *api.Blueprint, name string) api.Rollout {
 	for i := range b.Rollouts {
-		switch r := &b.Rollouts[i]; {
-		case r.Module != p.Module || r.Kind == api.RolloutInputs:
-		case r.State == api.RolloutRolledBack:
-			desired = findVersion(b, p.Module, r.From.Version)
-		default:
-			desired = findVersion(b, p.Module, r.To.Version)
+		if r := &b.Rollouts[i]; r.Module == name && r.Kind != api.RolloutInputs {
+			return *r
 		}
 	}
-	return IsExclusive(VersionIn(b, p), desired)
+	return api.Rollout{}
 }
 
 // RunningExclusive returns the name of a placement on the node that must not run twice and

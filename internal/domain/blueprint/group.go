@@ -176,7 +176,8 @@ func usedVersions(b *api.Blueprint) map[key]bool {
 		}
 	}
 	for _, r := range b.Rollouts {
-		if r.Kind == api.RolloutModule && r.State != api.RolloutCompleted {
+		// A completed rollout may have left out new replicas, until whose start the old replica count matters.
+		if r.Kind == api.RolloutModule && (r.State != api.RolloutCompleted || r.Verified < r.Total) {
 			used[key{r.Module, r.From.Version}], used[key{r.Module, r.To.Version}] = true, true
 		}
 	}

@@ -1,7 +1,6 @@
 package planner
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 
@@ -25,8 +24,8 @@ func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
 	}
 	oldRules, newRules := newFleetRules(before), newFleetRules(after)
 	versions := indexVersions(b)
-	scaledDown := map[string][]nodePlacement{} // the replicas of each module whose replica count is lowered
-	unselected := map[string]bool{}            // IDs of the placements whose node or disk their module no longer selects
+	scaledDown := map[string]bool{} // the modules whose replica count is lowered
+	unselected := map[string]bool{} // IDs of the placements whose node or disk their module no longer selects
 	for i := range b.Nodes {
 		n := &b.Nodes[i]
 		for at := range n.Placements {
@@ -58,22 +57,29 @@ func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
 					continue // the planner removes the placement only once its data has a copy
 				}
 				place := placementLocation{n.ID, pl.Disk}
-				if oldRules.matches(old, place) && !newRules.matches(next, place) && blueprint.HasData(pl, running) {
+				if oldRules.matches(old, place) && !newRules.matches(next, place) && blueprint.KeepsData(pl, running, next) {
 					all = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(n, pl)})
 					unselected[pl.ID] = true
 				}
 			}
 			if next.Place.Replicas < old.Place.Replicas {
-				replica := nodePlacement{&node{input: newRules.nodes[n.ID], planned: *n}, at}
-				scaledDown[pl.Module] = append(scaledDown[pl.Module], replica)
+				scaledDown[pl.Module] = true
 			}
 		}
 	}
-	for _, name := range sortedKeys(scaledDown) {
-		for _, s := range newRules.surplus(name, scaledDown[name]) {
-			pl := s.placement()
-			if !unselected[pl.ID] && blueprint.HasData(pl, versions[versionKey{pl.Module, pl.Version}]) {
-				all = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(&s.n.planned, pl)})
+	if len(scaledDown) == 0 {
+		return all
+	}
+	in := *after
+	in.Parent = b
+	p := loadPlan(&in, newInvalidDeclarations())
+	for _, mod := range p.order {
+		if !scaledDown[mod.name] || mod.desired == nil {
+			continue
+		}
+		for _, r := range p.surplusPlacements(mod) {
+			if n, pl := p.resolve(r); !unselected[pl.ID] && p.isProtected(mod, pl) {
+				all = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(&n.planned, pl)})
 			}
 		}
 	}
@@ -101,32 +107,6 @@ func movedByLabels(pl *api.BlueprintPlacement, m *module.Module, before, after *
 	}
 	_, data := movedData(pl, m, inputs)
 	return data
-}
-
-// surplus chooses the replicas, among all those of the named module, that a scale-down ends. It
-// first takes replicas that are abandoned or have never run, then those that must leave their node
-// anyway, and then those with the highest numbers. It chooses guests by their numbers alone.
-func (f fleetRules) surplus(name string, all []nodePlacement) []nodePlacement {
-	m, live := f.modules[name], map[string]bool{}
-	for _, s := range all {
-		live[s.placement().ID] = true
-	}
-	// A replica and its replacement count as one.
-	all = slices.DeleteFunc(all, func(s nodePlacement) bool { return live[s.placement().Replaces] })
-	rank := func(s nodePlacement) int {
-		switch pl := s.placement(); {
-		case pl.Guest != "":
-		case pl.Abandoned || pl.Since == 0:
-			return 0
-		case s.n.input.Policy == api.PolicyGracefulRemove || !f.matches(m, placementLocation{s.n.planned.ID, pl.Disk}):
-			return 1
-		}
-		return 2
-	}
-	slices.SortStableFunc(all, func(a, b nodePlacement) int {
-		return cmp.Or(rank(a)-rank(b), b.placement().Number-a.placement().Number)
-	})
-	return all[:max(0, len(all)-m.Place.Replicas)]
 }
 
 // Releasable returns the data of the named module that request selects and that an operator can give

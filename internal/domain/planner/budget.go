@@ -46,7 +46,7 @@ type evidence struct {
 func (mod *moduleState) pace() module.Pace {
 	if mod.paceOf != mod.desired {
 		mod.paceOf, mod.cachedPace = mod.desired, mod.desired.Pace()
-		mod.cachedPace.Minimum = mod.stoppedGuests.minimumOf(mod.desired)
+		mod.cachedPace.Minimum = mod.minimum
 	}
 	return mod.cachedPace
 }

@@ -3,8 +3,6 @@ package planner
 import (
 	"cmp"
 	"fmt"
-	"maps"
-	"slices"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -191,7 +189,7 @@ func (p *plan) capacityShortfall(n *node, m *module.Module) rejection {
 	if reason := n.shortage(module.Capacity{}, m.Demand()); reason != nil {
 		return reason
 	}
-	if reason := p.conflictReason(n, m); reason != nil {
+	if reason := p.conflictReason(n, nil, m); reason != nil {
 		return reason
 	}
 	if m.Ports != nil && n.freePort(m.Ports) == 0 {
@@ -275,17 +273,23 @@ func (p *plan) diskUsage(n *node, d *Disk) (free int64, count int) {
 // isOnDisk reports whether the disk with the given ID is the durable or the transient disk of pl.
 func isOnDisk(pl *api.BlueprintPlacement, id string) bool { return pl.Disk == id || pl.Transient == id }
 
-// conflictReason returns what on node n uses a resource or port that m needs, or nil.
-func (p *plan) conflictReason(n *node, m *module.Module) rejection {
-	if conflicts := p.conflictsOf(m); len(conflicts) > 0 {
-		for at := range n.planned.Placements {
-			if pl := &n.planned.Placements[at]; conflicts[pl.Module] != "" && !pl.Gone() {
-				return moduleConflict.with(pl.Module, conflicts[pl.Module])
-			}
+// conflictReason returns what on node n uses a resource or port that m needs, or nil. old is the version
+// that m replaces there, or nil for a new placement, which must not block the update of another either.
+func (p *plan) conflictReason(n *node, old, m *module.Module) rejection {
+	var ending rejection // counts only if no lasting conflict is found
+	for at := range n.planned.Placements {
+		pl := &n.planned.Placements[at]
+		switch held, lasting := p.heldAgainst(n, pl, m), p.lastingConflict(n, pl, m); {
+		case lasting != "" && (held.what != "" || old == nil):
+			return moduleConflict.with(pl.Module, lasting)
+		case held.isPort && old != nil && p.lastingConflict(n, pl, old) != "":
+			return portSwapped.with(pl.Module)
+		case held.what != "":
+			ending = endingConflict{conflictEnding.with(pl.Module, held.what)}
 		}
 	}
 	if len(n.input.Own) == 0 {
-		return nil
+		return ending
 	}
 	if ref, port := n.input.Own.PortConflict(m, 0); ref != "" {
 		return ownPortConflict.with(port, ref)
@@ -300,42 +304,7 @@ func (p *plan) conflictReason(n *node, m *module.Module) rejection {
 			return ownResourceConflict.with(c.Own)
 		}
 	}
-	return nil
-}
-
-// conflictsOf returns the modules that cannot share a node with m. It maps the name of each to a
-// resource, path or port that both modules use.
-func (p *plan) conflictsOf(m *module.Module) map[string]string {
-	if p.conflicts != nil {
-		return p.conflicts[m.Name]
-	}
-	// The first call computes the conflicts between all modules.
-	p.conflicts = map[string]map[string]string{}
-	type holder struct{ module, want string }
-	holders := map[string][]holder{} // the modules that use each resource, path or port
-	keys := slices.SortedFunc(maps.Keys(p.versions), func(a, b versionKey) int {
-		return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.version, b.version))
-	})
-	for _, v := range keys {
-		for _, use := range p.inputsOf(p.versions[v]).occupancies() {
-			for _, other := range holders[use.Name] {
-				canShare := use.Want != "" && use.Want == other.want // both want it in the same state
-				if other.module != v.name && !canShare {
-					p.addConflict(other.module, v.name, use.Name)
-					p.addConflict(v.name, other.module, use.Name)
-				}
-			}
-			holders[use.Name] = append(holders[use.Name], holder{v.name, use.Want})
-		}
-	}
-	return p.conflicts[m.Name]
-}
-
-func (p *plan) addConflict(a, b, what string) {
-	if p.conflicts[a] == nil {
-		p.conflicts[a] = map[string]string{}
-	}
-	p.conflicts[a][b] = cmp.Or(p.conflicts[a][b], what)
+	return ending
 }
 
 // createPlacement adds a new placement of version m, which is mod.desired or mod.startVersion, to

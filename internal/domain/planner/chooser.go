@@ -61,7 +61,8 @@ func (c candidate) compare(o candidate) int {
 }
 
 // newChooser returns a chooser for replicas of version m. The argument staying lists the module's
-// replicas that keep their nodes. If connectedOnly is set, disconnected nodes are ruled out. The
+// replicas that keep their nodes. If connectedOnly is set, disconnected nodes are ruled out. They always
+// are for an exclusive module, whose replica could start nowhere else until such a node is fenced. The
 // function reject may be nil; otherwise it rules out nodes in place of node.staleDataReason.
 func (p *plan) newChooser(
 	mod *moduleState, m *module.Module, staying []placementRef, connectedOnly bool, reject func(*node) rejection,
@@ -71,7 +72,7 @@ func (p *plan) newChooser(
 		p:               p,
 		mod:             mod,
 		m:               m,
-		connectedOnly:   connectedOnly,
+		connectedOnly:   connectedOnly || mod.desired.IsExclusive(),
 		reject:          reject,
 		allowColocation: m.AllowsTwoPerNode() && mod.desired.AllowsTwoPerNode(),
 		byLabel:         map[string]*group{},
@@ -207,8 +208,11 @@ func (c *chooser) explainShortage() string {
 // withShortageReason completes the subject of a refusal which says that no node can take another replica.
 // The reason tells a waiting command if a node may be able to soon.
 func (c *chooser) withShortageReason(about subject) subject {
+	count := c.replicaCounts()
 	for i := range c.p.nodes {
-		if n := c.p.nodes[i].input; n != nil && n.State == api.NodeInitializing {
+		n := &c.p.nodes[i]
+		isInitializing := n.input != nil && n.input.State == api.NodeInitializing
+		if isInitializing || isEndingConflict(c.rejectReason(n, count[i])) {
 			return about.because(api.PlanNodeNotReady)
 		}
 	}

@@ -48,7 +48,7 @@ const noEvidence = "it holds data, and its module has no caught_up check or evac
 
 // isProtected reports whether pl has data that no operator has given up.
 func (p *plan) isProtected(mod *moduleState, pl *api.BlueprintPlacement) bool {
-	if !blueprint.HasData(pl, p.versionOf(pl)) {
+	if !blueprint.KeepsData(pl, p.versionOf(pl), mod.desired) {
 		return false
 	}
 	// An operator who has accepted a desired version that keeps no data has given up all of it.

@@ -1,8 +1,13 @@
 package planner
 
 import (
+	"cmp"
+	"slices"
+	"strings"
+
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 )
 
 type diskUseKey struct {
@@ -57,20 +62,65 @@ func (p *plan) diskHolder(n *node, d *Disk, m *module.Module, use module.DiskUse
 	return nil
 }
 
-// diskUpdateBlocker returns why pl cannot be updated to version m, if m would use one of the
-// placement's disks in a way that conflicts with another user of that disk. Otherwise it returns
-// nil.
-func (p *plan) diskUpdateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Module) rejection {
-	for role, id := range []string{module.DurableDisk: pl.Disk, module.TransientDisk: pl.Transient} {
-		d, use := n.disk(id), p.diskUse(m, module.DiskRole(role))
-		if d == nil || use == p.diskUse(p.versionOf(pl), module.DiskRole(role)) {
-			continue
+// grantDisks returns the IDs of the disks, by role, that pl has once it is updated to version m. It also
+// returns why node n cannot grant them, or nil. A placement keeps a disk for as long as it asks for one.
+func (p *plan) grantDisks(n *node, pl *api.BlueprintPlacement, m *module.Module) (ids [2]string, reason rejection) {
+	old := p.versionOf(pl)
+	ids = [2]string{module.DurableDisk: pl.Disk, module.TransientDisk: pl.Transient}
+	for i, missing := range [2]rejection{module.DurableDisk: durableDiskMissing, module.TransientDisk: transientDiskMissing} {
+		role := module.DiskRole(i)
+		d, use, oldUse := n.disk(ids[role]), p.diskUse(m, role), p.diskUse(old, role)
+		switch {
+		case use == oldUse:
+		case use.MiB == 0 && !m.Place.EachDisk:
+			ids[role] = ""
+		case ids[role] == "":
+			ids[role] = p.findDisk(n, m, role, ids[1-role])
+			if ids[role] == "" {
+				return ids, p.noDiskReason(n, m, role, missing)
+			}
+		case d != nil:
+			if holder := p.diskHolder(n, d, m, use, pl.ID); holder != nil {
+				return ids, diskNotShareable.with(d.title(), holder)
+			}
+			if free, _ := p.diskUsage(n, d); use.MiB > oldUse.MiB+max(free, 0) {
+				return ids, diskSpaceShort.with(d.title())
+			}
 		}
-		if holder := p.diskHolder(n, d, m, use, pl.ID); holder != nil {
-			return diskNotShareable.with(d.title(), holder)
+		if use.Mount != oldUse.Mount && pl.Since > 0 && pl.AbandonedFor != m.Version {
+			reason = hidingReason(old, m)
+		}
+	}
+	return ids, reason
+}
+
+// hidingReason returns a rejection if m mounts a disk over a directory or data that version old has without one.
+func hidingReason(old, m *module.Module) rejection {
+	for _, r := range old.Resources {
+		stores := r.Stores()
+		if r.Directory != nil {
+			stores = []resource.Store{{Name: r.Path()}}
+		}
+		for _, s := range stores {
+			covers := func(d resource.Resource) bool { return d.Disk != nil && strings.HasPrefix(s.Name+"/", d.Disk.Path+"/") }
+			if !s.Disposable && slices.ContainsFunc(m.Resources, covers) && !slices.ContainsFunc(old.Resources, covers) {
+				return mountHidesData.with(s.Name)
+			}
 		}
 	}
 	return nil
+}
+
+// assignDisks gives pl, which must come from editPlacement, the disks that the given version asks for.
+func (p *plan) assignDisks(n *node, pl *api.BlueprintPlacement, version int64) {
+	ids, _ := p.grantDisks(n, pl, p.versions[versionKey{pl.Module, version}]) // updateBlocker reports a refusal
+	if id := ids[module.DurableDisk]; id != pl.Disk {
+		pl.Disk, pl.DiskIdentity = id, n.diskIdentity(id)
+		p.reportDone(n.subjectOf(pl), diskChanged, pl.Name, n.title(), cmp.Or(n.diskTitle(id), "none"))
+	}
+	if id := ids[module.TransientDisk]; id != pl.Transient {
+		pl.Transient, pl.TransientIdentity = id, n.diskIdentity(id)
+	}
 }
 
 // noDiskReason adds detail to the given rejection, which says that node n has no disk for m. If a disk

@@ -238,10 +238,10 @@ func (p *plan) markIfLost(mod *moduleState, g *api.Guest) {
 	p.reportDone(p.subjectOfGuest(g), lostGuestNotReplaced, g.Name, g.Lost)
 }
 
-// removeSurplusGuests retires the guests beyond the desired count: first the lost guests, then those
+// surplusGuests returns the guests beyond the desired count: first the lost guests, then those
 // with the highest numbers. It ignores health, because a passing failure must not decide which
 // guest's data is abandoned.
-func (p *plan) removeSurplusGuests(mod *moduleState) {
+func (mod *moduleState) surplusGuests() []*api.Guest {
 	all := slices.DeleteFunc(slices.Clone(mod.guests), func(g *api.Guest) bool { return g.Retired })
 	lostLast := func(g *api.Guest) int {
 		if g.Lost != "" {
@@ -252,8 +252,12 @@ func (p *plan) removeSurplusGuests(mod *moduleState) {
 	slices.SortFunc(all, func(a, b *api.Guest) int {
 		return cmp.Or(cmp.Compare(lostLast(a), lostLast(b)), cmp.Compare(a.Number, b.Number))
 	})
-	kept := min(len(all), mod.desired.Place.Replicas)
-	for _, g := range all[kept:] {
+	return all[min(len(all), mod.desired.Place.Replicas):]
+}
+
+// removeSurplusGuests retires the guests beyond the desired count.
+func (p *plan) removeSurplusGuests(mod *moduleState) {
+	for _, g := range mod.surplusGuests() {
 		owner, wait := p.ownerOf(g), ""
 		reason := "scaling down to " + api.Count(mod.desired.Place.Replicas, "replica")
 		switch {

@@ -33,7 +33,7 @@ func Health(in Input) api.FleetHealth {
 	for i := range in.Modules {
 		m := &in.Modules[i]
 		desired[m.Name] = m
-		h.Modules[m.Name] = api.ModuleStatus{Minimum: stopped.minimumOf(m)}
+		h.Modules[m.Name] = api.ModuleStatus{Minimum: minimumOf(m, b, stopped, func() []api.BlueprintNode { return b.Nodes })}
 	}
 
 	// Judge each placement, and count it for its node and its module.

@@ -317,6 +317,9 @@ func verifyMinimum(t tester, in planner.Input, parent, b *api.Blueprint) {
 				least--
 			}
 		}
+		if m.Place.Minimum == nil { // during a scale-up, the default is lower
+			least = min(least, planner.Health(in).Modules[m.Name].Minimum)
+		}
 		if after < before && after < least {
 			t.Errorf("module %s: availability dropped from %d to %d, minimum %d", m.Name, before, after, least)
 		}

@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -208,6 +209,11 @@ func loadPlanIn(memory *passMemory, in *Input, invalid *invalidDeclarations) *pl
 		p.indexPlacements(n)
 	}
 	p.indexed = true
+	for _, mod := range p.order {
+		if mod.desired != nil {
+			mod.minimum = minimumOf(mod.desired, cmp.Or(in.Parent, new(api.Blueprint)), p.stoppedGuests, p.blueprintNodes)
+		}
+	}
 	p.confirmForgotten()
 	p.noteDisputed()
 	p.noteBelowMinimum()

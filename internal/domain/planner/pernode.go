@@ -310,6 +310,12 @@ func (p *plan) startSuspended(mod *moduleState, r placementRef) bool {
 		p.reportStartWait(n.subjectOf(pl), w, pendingOnNode, pl.Name, n.title())
 		return false
 	}
+	if pl.RunState == api.RunUnstarted && p.isExclusive(pl) {
+		if reason := p.destinationWait(n); reason != "" {
+			p.reportWait(n.subjectOf(pl), pendingOnNode, pl.Name, n.title(), reason)
+			return false
+		}
+	}
 	hasRun := pl.IsSuspendedAfterStart()
 	pl = p.restartPlacement(n, r.at)
 	pl.AsOf = 0
@@ -393,6 +399,11 @@ func (p *plan) placeNew(mod *moduleState, i int, disk string, awaitsPredecessor 
 		if free, _ := p.diskUsage(n, d); free < m.Requests.DurableMiB {
 			shortfall = diskSpaceShort.with(d.title())
 		}
+	}
+	if isEndingConflict(shortfall) {
+		mod.countUnplaced(n)
+		p.reportWait(about, pendingOnIneligibleNode, mod.name, n.title(), shortfall)
+		return
 	}
 	if shortfall != nil {
 		mod.refused = true
@@ -543,7 +554,7 @@ func isPinnedTo(m *module.Module, n *node) bool { return slices.Contains(m.Place
 // repinWait returns why the given placement must stay although its module is no longer pinned to its
 // node, or "". The placement stays until the module has proved healthy on every node that is pinned now.
 // A module that must not run twice has to stop the old placement before it starts a new one, so it waits
-// only until a placement is reserved on each of those nodes.
+// only until a placement is reserved on each of those nodes, and they respond.
 func (p *plan) repinWait(mod *moduleState, old placementRef) string {
 	// There is no need to wait if the placement serves no clients, or if an operator has forced the rollout.
 	if mod.desired.StartsFirst() && !p.nodes[old.node].needsBudget(old.at) || mod.isForced() {
@@ -555,7 +566,8 @@ func (p *plan) repinWait(mod *moduleState, old placementRef) string {
 			if n.planned.ID != id {
 				return false
 			}
-			return n.isVerified(r.at) || !mod.desired.StartsFirst() && !pl.HasEnded()
+			isReserved := !mod.desired.StartsFirst() && !pl.HasEnded()
+			return n.isVerified(r.at) || isReserved && p.destinationWait(n) == ""
 		}
 		if !slices.ContainsFunc(mod.placements, takesOver) {
 			return "it is not up on pinned node " + id + " yet"

@@ -2,7 +2,6 @@ package planner
 
 import (
 	"muster.internal/api"
-	"muster.internal/api/module"
 	"muster.internal/internal/domain/blueprint"
 )
 
@@ -39,16 +38,6 @@ func (s *stoppedGuests) count(name string) int {
 		return 0
 	}
 	return s.byModule[name]
-}
-
-// minimumOf returns how many placements of m must stay available. Unless m sets its minimum
-// explicitly, stopped guests are subtracted. Otherwise a stopped guest would count as unavailable
-// indefinitely, and could keep the module's other guests from ever being updated or drained.
-func (s *stoppedGuests) minimumOf(m *module.Module) int {
-	if m.Place.Minimum != nil {
-		return m.Minimum()
-	}
-	return max(m.Minimum()-s.count(m.Name), 0)
 }
 
 // isStoppedByOperator reports whether a placement does not run because an operator has stopped its guest.

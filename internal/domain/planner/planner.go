@@ -50,10 +50,10 @@ type plan struct {
 	report       api.PlanReport
 	noteKinds    []lineKind // the kind of each line in report.Notes
 
-	droppedNode      bool                         // a node of the parent blueprint was dropped
-	capacityComputed bool                         // each node's free capacity and placement count are computed
-	conflicts        map[string]map[string]string // see conflictsOf
-	indexed          bool                         // each moduleState lists its placements
+	droppedNode      bool                                   // a node of the parent blueprint was dropped
+	capacityComputed bool                                   // each node's free capacity and placement count are computed
+	conflicts        map[versionKey]map[versionKey]conflict // see conflictsOf
+	indexed          bool                                   // each moduleState lists its placements
 
 	moduleRollouts  map[string]*api.Rollout // the latest rollout of each module's version
 	inputRollouts   []*moduleRollout        // the rollouts of all modules' inputs, oldest first
@@ -140,11 +140,11 @@ type moduleState struct {
 	readiness   *readiness   // nil until a dependent module needs it
 	tasks       moduleTasks
 
-	hasAbandoned  bool           // an operator has abandoned data of one of the placements
-	hasChanges    bool           // a rollout changes or has changed the inputs of one of the placements
-	hasRestarts   bool           // an operator has asked to restart one of the placements
-	stoppedGuests *stoppedGuests // of the whole fleet
+	hasAbandoned bool // an operator has abandoned data of one of the placements
+	hasChanges   bool // a rollout changes or has changed the inputs of one of the placements
+	hasRestarts  bool // an operator has asked to restart one of the placements
 
+	minimum    int // see minimumOf
 	cachedPace module.Pace
 	paceOf     *module.Module // the version that cachedPace belongs to
 
@@ -438,7 +438,7 @@ func (p *plan) indexPlacements(n *node) {
 func (p *plan) moduleState(name string) *moduleState {
 	mod := p.moduleStates[name]
 	if mod == nil {
-		mod = &moduleState{name: name, changedNode: noNode, removing: -1, stoppedGuests: p.stoppedGuests}
+		mod = &moduleState{name: name, changedNode: noNode, removing: -1}
 		mod.moduleRollout.mod = mod
 		p.moduleStates[name] = mod
 	}

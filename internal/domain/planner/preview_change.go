@@ -268,7 +268,8 @@ func (c *change) simulate() (d ChangePreview) {
 		e.StaysStopped = c.Request == api.RequestStop
 		e.Minimum = 0 // the change may remove the module, or set another minimum
 		if m := module.Find(c.after.Modules, impact.Module); m != nil {
-			e.Minimum = findStoppedGuests(c.after.Parent).minimumOf(m)
+			b := cmp.Or(c.after.Parent, new(api.Blueprint))
+			e.Minimum = minimumOf(m, b, findStoppedGuests(b), func() []api.BlueprintNode { return b.Nodes })
 		}
 	}
 	if c.Event == "" && len(c.placements) == 0 {

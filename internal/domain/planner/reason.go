@@ -107,6 +107,7 @@ const (
 	capacityShort
 	portsExhausted
 	moduleConflict
+	conflictEnding
 	ownPortConflict
 	ownResourceConflict
 	hostsReplica
@@ -130,7 +131,8 @@ const (
 	addressMissing
 	busyMigrating
 
-	diskRequestsChange
+	portSwapped
+	mountHidesData
 	guestLosesData
 	versionDropsData
 	inputMovesData
@@ -172,6 +174,7 @@ var rejectionTexts = [...]string{
 	capacityShort:       "short of %s",
 	portsExhausted:      "out of free ports",
 	moduleConflict:      "running %s, which also uses %s",
+	conflictEnding:      "running %s, which has yet to give up %s",
 	ownPortConflict:     "using port %s for %s in its own declaration",
 	ownResourceConflict: "using %s in its own declaration",
 	hostsReplica:        "already hosting a replica",
@@ -196,13 +199,14 @@ var rejectionTexts = [...]string{
 	addressMissing: "missing an address",
 	busyMigrating:  "busy",
 
-	diskRequestsChange: "unable to change the placement's disks; a new version must keep its disk requests",
-	guestLosesData:     "hosting a guest that would lose data, because that version %s; add a corrected version",
-	versionDropsData:   "holding data that this version drops (%s); add a corrected version, or abandon the data: muster %s",
-	inputMovesData:     "holding data that would stay behind at its old path (%s)",
-	diskNotShareable:   "using disk %s also for %s, with which this version cannot share it",
-	hostsSibling:       "hosting another replica, which this version does not allow",
-	unfitForCanary:     "already failing, and the canary needs a node that works",
+	portSwapped:      "running %s, with which this version would swap a port; first roll out a version that takes nothing from it",
+	mountHidesData:   "holding files in %s, which this version's disk would hide; mount the disk at another path, and copy them",
+	guestLosesData:   "hosting a guest that would lose data, because that version %s; add a corrected version",
+	versionDropsData: "holding data that this version drops (%s); add a corrected version, or abandon the data: muster %s",
+	inputMovesData:   "holding data that would stay behind at its old path (%s)",
+	diskNotShareable: "using disk %s also for %s, with which this version cannot share it",
+	hostsSibling:     "hosting another replica, which this version does not allow",
+	unfitForCanary:   "already failing, and the canary needs a node that works",
 }
 
 func (kind rejectionKind) String() string { return rejectionTexts[kind] }

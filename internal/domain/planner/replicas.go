@@ -23,6 +23,7 @@ func (p *plan) placeReplicas() {
 		if !mod.settled {
 			p.cancelObsoleteReplacements(mod)
 		}
+		p.discardStranded(mod)
 		s := p.classifyReplicas(mod)
 		s.markSurplusDeparting()
 		s.addMissing()
@@ -290,12 +291,12 @@ func (s *replicaSet) addMissing() {
 	}
 }
 
-// nodeChooser returns the chooser for new replicas, creating it on first use.
+// nodeChooser returns the chooser for new replicas, creating it on first use. A move needs a connected node.
 func (s *replicaSet) nodeChooser() *chooser {
 	if s.chooser == nil && s.updating {
 		s.chooser = s.p.newChooser(s.mod, s.mod.desired, s.staying, true, s.mod.surgeRejection)
 	} else if s.chooser == nil {
-		s.chooser = s.p.newChooser(s.mod, s.mod.startVersion, s.staying, false, nil)
+		s.chooser = s.p.newChooser(s.mod, s.mod.startVersion, s.staying, len(s.departing) > 0, nil)
 	}
 	return s.chooser
 }
@@ -337,7 +338,7 @@ func (s *replicaSet) addReplica(old *api.BlueprintPlacement, reason string) *api
 
 // finishMoves removes each departing replica whose replacement is verified. For a module that must
 // not run twice and has no live move, the replacement cannot start first, so it is enough that the
-// replacement has been assigned a node.
+// replacement has been assigned a node that responds.
 func (s *replicaSet) finishMoves() {
 	p := s.p
 	s.mod.replaced = s.countReplaced()
@@ -406,7 +407,7 @@ func (s *replicaSet) replacementWait(d departingReplica, r placementRef) string 
 	n, pl := s.p.resolve(r)
 	switch {
 	case !s.mod.desired.StartsFirst():
-		return ""
+		return s.p.destinationWait(n)
 	case !n.up[r.at]:
 		return n.unavailableReason(pl, r.at)
 	case !n.isVerified(r.at):

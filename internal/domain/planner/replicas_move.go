@@ -1,6 +1,55 @@
 package planner
 
-import "muster.internal/api"
+import (
+	"time"
+
+	"muster.internal/api"
+)
+
+// strandedAfter is how long the node of a replacement that may be running must be silent before the move
+// is given up. A restart of the agent disconnects a node for less.
+const strandedAfter = 15 * time.Second
+
+// destinationWait returns why an exclusive placement must not rely on starting on node n now, or "". The
+// node may have died unnoticed, and a start that was declared there can be taken back only by fencing it.
+func (p *plan) destinationWait(n *node) string {
+	switch {
+	case !n.isApprovedAndConnected():
+		return n.lagReason(0)
+	case n.input.Held, n.hasFreshProbe(): // a held node answers no probes, and may already run the placement
+		return ""
+	}
+	p.requestProbe(n)
+	return "waiting for its agent to respond"
+}
+
+// discardStranded removes the new replicas whose node has disconnected since it was chosen, if that is
+// safe. The planner then chooses again, which may be the node that the replica came from.
+func (p *plan) discardStranded(mod *moduleState) {
+	s := &replicaSet{p: p, mod: mod}
+	for _, r := range mod.placements {
+		n, pl := p.resolve(r)
+		isCutOff := !n.mustKeepPlacements() && n.input.Disconnected && !n.awaitsRecovery()
+		if isCutOff && !pl.HasEnded() && s.isStranded(r) {
+			p.stopPlacement(forDiscard, r, "its node disconnected before it could take over")
+		}
+	}
+}
+
+// isStranded reports whether replica r, whose node is disconnected, should be given up.
+func (s *replicaSet) isStranded(r placementRef) bool {
+	n, pl := s.p.resolve(r)
+	switch {
+	case pl.RunState == api.RunUnstarted:
+		return s.mod.desired.IsExclusive() || s.isActiveReplacement(pl)
+	case s.p.isExclusive(pl), !s.isActiveReplacement(pl):
+		return false // an exclusive replica may be running
+	case s.mod.isRollingOut() && s.mod.isUpdated(pl) && s.p.changesWorkload(&s.mod.moduleRollout):
+		return false // the new version may have silenced the node, so it must not be tried on the next one
+	}
+	hasNoData := !s.p.isProtected(s.mod, pl) || isInFirstStart(pl) && s.isArriving(r)
+	return hasNoData && s.p.hasMissed(n.input.LastContact, strandedAfter)
+}
 
 // replaceDeparting creates the replacement of a departing replica, or reports why no node can take it.
 func (s *replicaSet) replaceDeparting(d *departingReplica) {
@@ -8,7 +57,7 @@ func (s *replicaSet) replaceDeparting(d *departingReplica) {
 	if d.reason == moveRequested {
 		// Nothing else rules out the replica's own node if the module allows two replicas on one. Other new
 		// replicas may still go there, so this chooser serves only for the one replacement.
-		s.chooser = s.p.newChooser(s.mod, s.mod.startVersion, s.staying, false, func(other *node) rejection {
+		s.chooser = s.p.newChooser(s.mod, s.mod.startVersion, s.staying, true, func(other *node) rejection {
 			if other == n {
 				return isBeingLeft
 			}

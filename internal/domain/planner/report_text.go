@@ -278,6 +278,7 @@ const (
 	updatedWhileStopped       lineKind = "%s on %s is updated to %s while it is stopped"
 	nodeRejectsUpdate         lineKind = "cannot update %s on %s to %s: node is %s"
 	placementUpdated          lineKind = "%s on %s is updated to version %d (from %d)"
+	diskChanged               lineKind = "the durable disk of %s on %s is now %s; the files that it has written stay where they are"
 )
 
 // Rollouts of reboots and patches.

@@ -103,6 +103,7 @@ func (p *plan) restoreReverted(mr *moduleRollout) {
 			pl = n.editPlacement(r.at)
 			mr.setInputs(pl, stableValue)
 			if mr.changesVersion() {
+				p.assignDisks(n, pl, mr.rollout.From.Version)
 				pl.Version = mr.rollout.From.Version
 			}
 			p.reportDone(mr.subjectOf(n, pl), returnedAfterRevert, pl.Name, n.title(), pl.Version)

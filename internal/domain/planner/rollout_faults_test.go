@@ -245,7 +245,7 @@ func TestFailedCanaryCanBeUnselected(t *testing.T) {
 
 func TestResumedNodeKeepsVersionItCannotLeave(t *testing.T) {
 	f := newFleet(t)
-	f.add("n1", 1, "")
+	f.add("n1", 0, "")
 	f.want(appModule(1, "a", eachNode))
 	f.converge()
 	f.node("n1").Policy = api.PolicyQuiesce
@@ -326,8 +326,9 @@ func TestCorrectedVersionCancelsReplacementItCannotUpdate(t *testing.T) {
 	}
 	f := newFleet(t)
 	for _, id := range []string{"n1", "n2", "n3", "n4"} {
-		f.add(id, 1, "")
+		f.add(id, 2, "")
 	}
+	f.disk("n4d1").SizeMiB = 1 // it has room for version 2 only
 	f.want(appModule(1, "a", fields("10")))
 	f.converge()
 	f.want(appModule(2, "a", fields("1")))

@@ -7,15 +7,35 @@ import (
 	"muster.internal/api"
 )
 
+// surplusPlacements returns the placements that a scale-down of the module ends. A command that
+// abandons their data asks this function, so that it names those that the planner is going to remove.
+func (p *plan) surplusPlacements(mod *moduleState) (all []placementRef) {
+	if mod.desired.Guest() == nil {
+		s := p.classifyReplicas(mod)
+		return append(s.surplusDeparting(), s.surplusStaying()...)
+	}
+	for _, g := range mod.surplusGuests() {
+		if owner := p.ownerOf(g); !owner.hasEnded() {
+			all = append(all, owner.ref())
+		}
+	}
+	return all
+}
+
+// surplusStaying returns the staying replicas beyond the desired count, in the order of their removal.
+func (s *replicaSet) surplusStaying() []placementRef {
+	extra := len(s.staying) - s.mod.desired.Place.Replicas
+	if extra <= 0 {
+		return nil
+	}
+	return s.removalOrder(s.staying)[:extra]
+}
+
 // removeSurplus removes replicas beyond the desired count, starting with unavailable
 // ones and then the most crowded nodes.
 func (s *replicaSet) removeSurplus() {
-	extra := len(s.staying) - s.mod.desired.Place.Replicas
-	if extra <= 0 {
-		return
-	}
 	p := s.p
-	for _, r := range s.removalOrder(s.staying)[:extra] {
+	for _, r := range s.surplusStaying() {
 		n, pl := p.resolve(r)
 		if n.mustKeepPlacements() {
 			p.reportWait(n.subjectOf(pl), surplusAwaitsDeclaration, pl.Name, n.title())
@@ -39,15 +59,11 @@ func (s *replicaSet) removeSurplus() {
 	}
 }
 
-// markSurplusDeparting sets isSurplus on the departing replicas (those that are due to be replaced)
+// surplusDeparting returns the departing replicas (those that are due to be replaced)
 // that exceed the desired count. A departing replica counts toward that number until it has a
-// replacement, which it may never get if no node has room. removeSurplus does not see departing
-// replicas, because it considers only those that stay.
-func (s *replicaSet) markSurplusDeparting() {
-	missing := s.mod.desired.Place.Replicas - len(s.staying)
-	if missing <= 0 {
-		return // enough replicas stay, so removeUnreplaced removes all departing ones
-	}
+// replacement, which it may never get if no node has room.
+func (s *replicaSet) surplusDeparting() []placementRef {
+	missing := max(s.mod.desired.Place.Replicas-len(s.staying), 0)
 	var unreplaced []placementRef
 	for _, d := range s.departing {
 		_, pl := s.p.resolve(d.placementRef)
@@ -57,10 +73,15 @@ func (s *replicaSet) markSurplusDeparting() {
 	}
 	extra := len(unreplaced) - missing
 	if extra <= 0 {
-		return
+		return nil
 	}
+	return s.removalOrder(unreplaced)[:extra]
+}
+
+// markSurplusDeparting sets isSurplus on the departing replicas that need no replacement.
+func (s *replicaSet) markSurplusDeparting() {
 	surplus := map[placementRef]bool{}
-	for _, r := range s.removalOrder(unreplaced)[:extra] {
+	for _, r := range s.surplusDeparting() {
 		surplus[r] = true
 	}
 	for i := range s.departing {
@@ -177,6 +198,8 @@ func (s *replicaSet) removalOrder(replicas []placementRef) []placementRef {
 	type rank struct {
 		placementRef
 		worth int
+		// number is the replica's number if its data has no copy, so that the oldest data is kept. Otherwise it is 0.
+		number int
 		// The replica's position among those on its node and in its group. Position 1 is the one to keep
 		// longest.
 		inNode, inGroup int
@@ -184,10 +207,13 @@ func (s *replicaSet) removalOrder(replicas []placementRef) []placementRef {
 	all := make([]rank, len(replicas))
 	for i, r := range replicas {
 		all[i] = rank{placementRef: r, worth: s.worthOf(r)}
+		if _, pl := s.p.resolve(r); s.p.lacksEvidence(s.mod, pl) {
+			all[i].number = pl.Number
+		}
 	}
 
 	// Number the replicas on each node, from the highest worth down.
-	byPlace := func(a, b rank) int { return cmp.Or(cmp.Compare(a.node, b.node), cmp.Compare(a.at, b.at)) }
+	byPlace := func(a, b rank) int { return cmp.Or(a.number-b.number, a.node-b.node, a.at-b.at) }
 	slices.SortFunc(all, func(a, b rank) int { return cmp.Or(cmp.Compare(b.worth, a.worth), byPlace(a, b)) })
 	perNode := map[int]int{}
 	for i := range all {

@@ -68,6 +68,8 @@ var (
 	forAutomaticUpdate = stopCause{effect: restart, dns: api.WithdrawForRestart, inRollout: true, skipNodeLimit: true, waitsForPause: true}
 	// Like forUpdate, for inputs whose change stops nothing. The placement is only verified again.
 	forQuietUpdate = stopCause{effect: restart, inRollout: true, skipBudget: true, waitsForPause: true}
+	// Like forUpdate, for placements of several modules. Forcing one rollout must not exempt the others.
+	forSwap = stopCause{effect: restart, dns: api.WithdrawForRestart, waitsForPause: true}
 	// Like forUpdate, for a placement that is down, or whose node gets no declarations for now.
 	forRepair = stopCause{effect: restart, dns: api.WithdrawForRestart, skipBudget: true, waitsForPause: true}
 	// A placement that has not been verified as serving since its last change gets another attempt. If

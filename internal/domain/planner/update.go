@@ -219,7 +219,11 @@ func (p *plan) updateInPlace(mr *moduleRollout, r placementRef) {
 		return
 	}
 	if reason := p.revisionBlocker(mr, n, pl); reason != nil {
-		p.reportRefusal(about, nodeRejectsUpdate, pl.Name, n.title(), mr.describeChange(pl), reason)
+		if !isEndingConflict(reason) {
+			p.reportRefusal(about, nodeRejectsUpdate, pl.Name, n.title(), mr.describeChange(pl), reason)
+		} else if text := p.swapResources(r, reason); text != "" {
+			wait(text)
+		}
 		return
 	}
 	s := stop{cause: cause, n: n, indexes: p.withRestartedNeighbors(n, r.at, mr.revised(pl)), forced: mr.isForced()}
@@ -351,6 +355,7 @@ func (p *plan) setVersion(n *node, pl *api.BlueprintPlacement, version int64) {
 	if old := p.versionOf(pl); old != nil && p.capacityComputed {
 		n.free = n.free.Plus(old.Demand()).Minus(p.versions[versionKey{pl.Module, version}].Demand())
 	}
+	p.assignDisks(n, pl, version)
 	if version > pl.Version {
 		pl.Revocations = nil // the newer version says what access the placement has
 	}
@@ -424,9 +429,6 @@ func (p *plan) updateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Modu
 	if old == nil {
 		return nil
 	}
-	if m.Requests.DurableMiB != old.Requests.DurableMiB || m.Requests.TransientMiB != old.Requests.TransientMiB {
-		return diskRequestsChange
-	}
 	// validateModule refuses a new version that would lose a guest's disks, but does not check an older
 	// version to which a rollback returns.
 	if pl.Guest != "" && m.Guest() != nil && m.GuestChange(old) != "" {
@@ -435,7 +437,7 @@ func (p *plan) updateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Modu
 	if reason := p.dropBlocker(pl, m); reason != nil {
 		return reason
 	}
-	if reason := p.diskUpdateBlocker(n, pl, m); reason != nil {
+	if _, reason := p.grantDisks(n, pl, m); reason != nil {
 		return reason
 	}
 	p.computeCapacity()
@@ -448,5 +450,5 @@ func (p *plan) updateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Modu
 	if m.Place.Replicas > 0 && n.anyPlacement(isSibling) && !m.AllowsTwoPerNode() {
 		return hostsSibling
 	}
-	return p.conflictReason(n, m)
+	return p.conflictReason(n, old, m)
 }

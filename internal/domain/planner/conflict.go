@@ -1,0 +1,131 @@
+package planner
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+// A conflict is a resource, path or port that two module versions both use. It is zero if there is none.
+type conflict struct {
+	what   string
+	isPort bool // they also, or only, share a port
+}
+
+// An endingConflict rejects a node only until another module has given something up.
+type endingConflict struct{ rejection }
+
+func isEndingConflict(reason rejection) bool {
+	_, isEnding := reason.(endingConflict)
+	return isEnding
+}
+
+// conflictsOf returns the versions of other modules that cannot share a node with m.
+func (p *plan) conflictsOf(m *module.Module) map[versionKey]conflict {
+	if p.conflicts != nil {
+		return p.conflicts[versionKey{m.Name, m.Version}]
+	}
+	// The first call computes the conflicts between all versions.
+	p.conflicts = map[versionKey]map[versionKey]conflict{}
+	type user struct {
+		version versionKey
+		want    string
+	}
+	users := map[string][]user{} // the versions that use each resource, path or port
+	keys := slices.SortedFunc(maps.Keys(p.versions), func(a, b versionKey) int {
+		return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.version, b.version))
+	})
+	for _, v := range keys {
+		p.conflicts[v] = map[versionKey]conflict{}
+		for _, use := range p.inputsOf(p.versions[v]).occupancies() {
+			for _, other := range users[use.Name] {
+				canShare := use.Want != "" && use.Want == other.want // both want it in the same state
+				if other.version.name != v.name && !canShare {
+					c := p.conflicts[v][other.version]
+					c.what = cmp.Or(c.what, use.Name)
+					c.isPort = c.isPort || use.Want == "" || other.want == "" // only a port is wanted exclusively
+					p.conflicts[v][other.version], p.conflicts[other.version][v] = c, c
+				}
+			}
+			users[use.Name] = append(users[use.Name], user{v, use.Want})
+		}
+	}
+	return p.conflictsOf(m)
+}
+
+// heldAgainst returns what placement pl on node n has that m needs. A file or service can change hands
+// within one declaration. A port is held until the agent has applied the version that drops it, because
+// the agent might otherwise start the port's new user first.
+func (p *plan) heldAgainst(n *node, pl *api.BlueprintPlacement, m *module.Module) conflict {
+	conflicts := p.conflictsOf(m)
+	if len(conflicts) == 0 || pl.Gone() {
+		return conflict{}
+	}
+	if r := p.moduleRollouts[pl.Module]; r != nil && n.input.Seen.Reconciled < pl.Since {
+		if before := conflicts[versionKey{pl.Module, r.From.Version}]; before.isPort {
+			return before
+		}
+	}
+	return conflicts[versionKey{pl.Module, pl.Version}]
+}
+
+// lastingConflict returns what m shares with the desired version of pl, or "" if pl is leaving node n.
+func (p *plan) lastingConflict(n *node, pl *api.BlueprintPlacement, m *module.Module) string {
+	desired := p.moduleState(pl.Module).desired
+	isRemoved := desired == nil || pl.HasEnded()
+	if isRemoved || len(p.conflictsOf(m)) == 0 || p.isUnwanted(n, pl, desired) {
+		return ""
+	}
+	return p.conflictsOf(m)[versionKey{pl.Module, desired.Version}].what
+}
+
+// swapResources updates placement r together with the placements that it waits for, if one of those waits
+// for r in turn. It returns what r must still wait for, or "". reason is what updateBlocker has said of r.
+func (p *plan) swapResources(r placementRef, reason rejection) string {
+	n, wait, isCycle := &p.nodes[r.node], "its node is "+reason.String(), false
+	members, restarted, dependents := []int{r.at}, []int(nil), map[int][]string{} // by the placements' indexes on n
+	for i := 0; i < len(members); i++ {
+		pl := &n.planned.Placements[members[i]]
+		mod := p.moduleState(pl.Module)
+		if mod.desired == nil || pl.Version == mod.target || !runsInPlace(pl) {
+			return wait
+		}
+		_, pace := p.updateWait(&mod.moduleRollout, n, members[i])
+		blocker := p.revisionBlocker(&mod.moduleRollout, n, pl)
+		if pace != "" || blocker != nil && !isEndingConflict(blocker) {
+			return wait
+		}
+		for at := range n.planned.Placements {
+			switch c := p.heldAgainst(n, &n.planned.Placements[at], mod.desired); {
+			case c.isPort:
+				return wait
+			case c.what != "" && at == r.at:
+				isCycle = true
+			case c.what != "" && !slices.Contains(members, at):
+				members = append(members, at)
+			}
+		}
+		indexes := p.withRestartedNeighbors(n, members[i], mod.revised(pl))
+		restarted, dependents[members[i]] = append(restarted, indexes...), p.findDependents(n, indexes)
+	}
+	if !isCycle {
+		return wait
+	}
+	restarted = slices.Compact(slices.Sorted(slices.Values(restarted)))
+	ready := func() string { return p.destinationWait(n) }
+	if w := p.requestStop(stop{cause: forSwap, n: n, indexes: restarted, ready: ready}); w.reason != "" {
+		return w.reason
+	}
+	for _, at := range members {
+		pl, mr := n.editPlacement(at), &p.moduleState(n.planned.Placements[at].Module).moduleRollout
+		p.reportDone(mr.subjectOf(n, pl), placementUpdated, pl.Name, n.title(), mr.mod.target, pl.Version)
+		p.setRevision(mr, n, pl)
+		pl.Dependents = dependents[at]
+		mr.claimVerification(pl, pl.Unverified)
+		mr.countChange()
+	}
+	return ""
+}

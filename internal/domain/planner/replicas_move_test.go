@@ -1,0 +1,167 @@
+package planner_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/planner"
+)
+
+// switchOff stops a node's agent, and lets the control plane miss it.
+func (f *fleet) switchOff(id string) { f.hosts[id].dead, f.node(id).Disconnected = true, true }
+
+func (f *fleet) expectOn(name string, want ...string) {
+	f.t.Helper()
+	if got := f.where(name); !slices.Equal(got, want) {
+		f.t.Fatalf("%s runs on %v, want %v:\n%s", name, got, want, f.lastReport())
+	}
+}
+
+func TestMoveNeedsLiveDestination(t *testing.T) {
+	causes := map[string]func(*fleet){
+		"drain":   func(f *fleet) { f.node("n1").Policy = api.PolicyQuiesce },
+		"removal": func(f *fleet) { f.node("n1").Policy = api.PolicyGracefulRemove },
+		"label":   func(f *fleet) { f.node("n1").Labels = nil },
+		"request": func(f *fleet) {
+			r, err := blueprint.RecordRequest(f.target, f.on("app", "n1").ID, api.RequestMove)
+			if err != nil {
+				f.t.Fatalf("request a move: %v", err)
+			}
+			f.target = r.Blueprint
+		},
+	}
+	// Each function kills n2 at some point of the move that its argument begins.
+	deaths := map[string]func(*fleet, func(*fleet)){
+		"before": func(f *fleet, begin func(*fleet)) {
+			f.switchOff("n2")
+			begin(f)
+		},
+		"unnoticed": func(f *fleet, begin func(*fleet)) {
+			f.hosts["n2"].dead, f.node("n2").Seen.Age = true, time.Minute
+			begin(f)
+			f.converge()
+			f.switchOff("n2")
+		},
+		"after the choice": func(f *fleet, begin func(*fleet)) {
+			begin(f)
+			f.plan()
+			f.switchOff("n2")
+		},
+	}
+	for _, moves := range []string{"restart", "surge"} {
+		for cause, begin := range causes {
+			for death, kill := range deaths {
+				t.Run(moves+"/"+cause+"/"+death, func(t *testing.T) {
+					f := appFleet(t, 2, "a", `"place":{"replicas":1,"where":{"role":"app"}},"moves":"`+moves+`"`)
+					kill(f, begin)
+					f.converge()
+					if slices.Contains(f.where("app"), "n2") {
+						t.Fatalf("app is declared on the dead node:\n%s", f.lastReport())
+					}
+					f.add("n3", 0, "role=app")
+					f.converge()
+					if strings.HasSuffix(t.Name(), "restart/request/after_the_choice") {
+						f.expectOn("app", "n1") // the request ended with the replica, so its node is eligible again
+						return
+					}
+					f.expectOn("app", "n3")
+				})
+			}
+		}
+	}
+}
+
+func TestReplicaReturnsOnlyIfItHasNotStarted(t *testing.T) {
+	for rounds, want := range map[int]string{1: "n1", 2: "n2"} {
+		f := appFleet(t, 2, "a", `"place":{"replicas":1}`)
+		f.node("n1").Policy = api.PolicyQuiesce
+		for range rounds { // the second plan declares the replica on n2, which may have received that
+			f.deploy()
+			f.plan()
+		}
+		f.switchOff("n2")
+		f.converge()
+		f.node("n1").Policy = api.PolicyInService
+		f.converge()
+		f.expectOn("app", want)
+	}
+}
+
+func TestPinnedSingletonWaitsForItsNewNode(t *testing.T) {
+	f := appFleet(t, 2, "a", `"place":{"pinned":["n1"]}`)
+	f.switchOff("n2")
+	f.want(appModule(2, "a", `"place":{"pinned":["n2"]}`))
+	f.converge()
+	f.expectOn("app", "n1")
+
+	f.hosts["n2"].dead, f.node("n2").Disconnected = false, false
+	f.converge()
+	f.expectOn("app", "n2")
+}
+
+func TestScaleDownAbandonsTheReplicaThatIsDown(t *testing.T) {
+	for name, test := range map[string]struct {
+		fail func(*fleet)
+		kept string
+	}{
+		"all healthy":     {func(*fleet) {}, "a"},
+		"first is dead":   {func(f *fleet) { f.switchOff("a") }, "b"},
+		"second is dead":  {func(f *fleet) { f.switchOff("b") }, "a"},
+		"first unhealthy": {func(f *fleet) { f.hosts["a"].unhealthy[f.on("wiki", "a").ID] = "it crashed" }, "b"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := wikiFleet(t, "place: {replicas: 2}")
+			test.fail(f)
+			f.converge()
+			f.confirm(func() { f.want(wikiModule(2, "place: {replicas: 1}", wikiMount)) })
+			f.converge()
+			f.expectOn("wiki", test.kept)
+		})
+	}
+}
+
+func TestDefaultMinimumFollowsArrivals(t *testing.T) {
+	f := appFleet(t, 3, "a", `"place":{"replicas":3}`)
+	expect := func(when string, want int) {
+		t.Helper()
+		if got := planner.Health(f.input()).Modules["app"].Minimum; got != want {
+			t.Errorf("%s: the minimum is %d, want %d", when, got, want)
+		}
+	}
+	f.want(appModule(2, "a", `"place":{"replicas":5}`))
+	expect("before the first plan", 2)
+	f.converge()
+	expect("without room", 2)
+	f.add("n4", 0, "")
+	f.converge()
+	expect("with four replicas", 3)
+	f.breakApp("n4")
+	f.switchOff("n1")
+	f.converge()
+	expect("after two have failed", 3)
+
+	f.add("n5", 0, "")
+	f.converge()
+	f.node("n1").Policy = api.PolicyExpunged
+	f.converge()
+	expect("after one of five is lost", 4)
+}
+
+func TestClusterGrowsByRestartingItsMembers(t *testing.T) {
+	const peers = "{{ peers.addresses }}"
+	f := appFleet(t, 3, peers, `"place":{"replicas":2}`)
+	f.want(appModule(2, peers, `"place":{"replicas":3}`))
+	f.plan()
+	f.breakApp("n3") // until its peers admit it
+	f.converge()
+	for _, id := range []string{"n1", "n2"} {
+		got, want := f.fileOn(id), f.node("n3").Address
+		if !slices.Contains(strings.Split(got, ","), want) {
+			t.Errorf("%s has the peers %q, want %s among them:\n%s", id, got, want, f.lastReport())
+		}
+	}
+}
