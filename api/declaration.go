@@ -20,8 +20,8 @@ type DeclarationService interface {
 	//
 	// Declare also fails if a resource conflicts with a module on the node, or if d has action
 	// resources. Those run commands, and can reach a machine only in a setup bundle or a local
-	// file.
-	Declare(ctx context.Context, nodeID string, d resource.Declaration) (NodeDeclaration, error)
+	// file. If a value gives the data of a module another path, confirm must name that module.
+	Declare(ctx context.Context, nodeID string, d resource.Declaration, confirm ...string) (NodeDeclaration, error)
 	// Declaration returns the newest declaration, with secret contents replaced by hashes.
 	Declaration(ctx context.Context, nodeID string) (NodeDeclaration, error)
 	// ResolveConflict records an operator's decision on a resource that the agent found on the
@@ -53,7 +53,7 @@ var (
 	OpDeclare = &Operation{
 		Route: "PUT /v1/nodes/{id}/declaration", Actions: []Action{ActDeclare}, DryRun: true,
 		ID: "declare", Summary: "Replace a node's own declaration",
-		Limits: Limits{Body: resource.MaxBytes},
+		Limits: Limits{Body: resource.MaxBytes}, Params: Params{"confirm": confirmParam},
 	}
 	OpDeclaration = &Operation{
 		Route: "GET /v1/nodes/{id}/declaration", Actions: []Action{ActNodeRead},

@@ -407,8 +407,8 @@ func (c *Client) AcknowledgeConditions(ctx context.Context, serverUUID string, r
 }
 
 // Declare implements [api.DeclarationService].
-func (c *Client) Declare(ctx context.Context, nodeID string, d resource.Declaration) (api.NodeDeclaration, error) {
-	k := newCall(api.OpDeclare).withPath("id", nodeID).withBody(d)
+func (c *Client) Declare(ctx context.Context, nodeID string, d resource.Declaration, confirm ...string) (api.NodeDeclaration, error) {
+	k := newCall(api.OpDeclare).withPath("id", nodeID).withQuery("confirm", confirm).withBody(d)
 	return fetch[api.NodeDeclaration](ctx, c, k)
 }
 

@@ -61,7 +61,7 @@ A resource that conflicts with a module on the node is rejected. So are actions 
 files with a source; deliver those in a bundle or with "muster-host apply".`,
 		Example: `  muster machine config set 8CX2P53 web.yaml --dry-run
   muster machine config set 8CX2P53 web.yaml --wait`,
-		Annotations: trait.Set(trait.Async | trait.Disruptive | trait.Paced),
+		Annotations: trait.Set(trait.Async | trait.Disruptive | trait.Paced | trait.ImpactChecked),
 		// Read the file once, however many nodes are selected.
 		PreRunE: func(c *cobra.Command, args []string) (err error) {
 			file := args[len(args)-1]
@@ -109,8 +109,13 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 				printDeclarationDiff(a, w, changes)
 			}
 			if a.Flags.DryRun && selected == nil {
-				if err := cmdutil.ValidateRequest(c.Context(), change.Request); err != nil {
+				err := cmdutil.ValidateRequest(c.Context(), change.Request)
+				if err != nil && api.ImpactsOf(err) == nil {
 					return err
+				}
+				change.Impact.Include(api.ImpactsOf(err))
+				for _, impact := range api.ImpactsOf(err) {
+					a.Warn(a.Stderr, "%s", impact.String())
 				}
 				result := map[string]any{"node_id": n.ID, "generation": current.Generation, "changes": cmdutil.NonNil(changes), "impact": change.Impact}
 				return a.PrintResult(result, func(w io.Writer) {
@@ -118,14 +123,15 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 					fmt.Fprintln(a.Stderr, "dry run: nothing was changed") // standard output holds only the diff
 				})
 			}
-			// For a single node that loses no resource, the diff printed below is all the user needs to see.
-			if selected != nil || len(change.Impact.Nodes[0].Removed) > 0 {
-				if err := a.ConfirmChange(c, change); err != nil {
+			// For a single node that loses no resource and no data, the diff printed below is all the user needs to see.
+			asks := selected != nil || len(change.Impact.Nodes[0].Removed) > 0
+			if asks || api.ImpactsOf(cmdutil.ValidateRequest(c.Context(), change.Request)) != nil {
+				if change.Agreed, err = a.Confirm(c, change); err != nil {
 					return err
 				}
 			}
 
-			updated, err := f.Declare(c.Context(), n.ID, d)
+			updated, err := f.Declare(c.Context(), n.ID, d, change.Agreed.Modules...)
 			if err != nil {
 				return document.Locate(err)
 			}

@@ -64,7 +64,7 @@ and deleted when the machine is reset, forgotten or expunged.`,
   muster machine set web1 web2 --note "fan 3 was changed" --ownership fleet
   muster machine set -l rack=r1 --reserve-cpu-millis 2000 --reserve-memory-mib 8192
   mkpasswd -m sha-512 | muster machine set web1 --root-password-hash`,
-		Annotations: trait.Set(trait.Destructive | trait.Disruptive),
+		Annotations: trait.Set(trait.Destructive | trait.Disruptive | trait.ImpactChecked),
 		RunE: cmdutil.WithResolved(a, find.Views.ID, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
 			m, err := f.MachineView(c.Context(), id)
 			if err != nil {
@@ -152,8 +152,11 @@ func (o *settingFlags) apply(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, 
 	}
 
 	change.Action = strings.Join(r.actions, ", and ")
-	send := func(ctx context.Context) error { return cmdutil.ErrorOf(f.ChangeMachines(ctx, r.MachineChange)) }
-	if err := a.Send(c, change, send); err != nil {
+	send := func(ctx context.Context) ([]api.MachineSettings, error) {
+		r.Labels.Confirm = change.Agreed.Modules // a new name can give a module's data another path
+		return f.ChangeMachines(ctx, r.MachineChange)
+	}
+	if _, err := cmdutil.Perform(a, c, &change, send); err != nil {
 		return err
 	}
 	return r.printResults(c.Context(), a, f, m)

@@ -184,7 +184,9 @@ func applyObjects(t *store.Tx, r api.ApplyRequest, invalid *store.FieldErrors) (
 // planner's review found impossible. It returns nil if there are none.
 func applyError(r api.ApplyRequest, review planning.Review, invalid store.FieldErrors) error {
 	for _, o := range review.Obstacles {
-		if i := slices.IndexFunc(r.Modules, func(m module.Module) bool { return m.Name == o.Module }); i >= 0 {
+		if o.Node != "" {
+			invalid.Addf("nodes", "cannot change node %s: %s", o.Node, o.Reason)
+		} else if i := slices.IndexFunc(r.Modules, func(m module.Module) bool { return m.Name == o.Module }); i >= 0 {
 			invalid.Addf(fmt.Sprintf("modules[%d].%s", i, o.Field), "%s", o.Reason)
 		} else {
 			invalid.Addf("prune", "cannot remove module %s: %s", o.Module, o.Reason)

@@ -213,7 +213,7 @@ var declarationActions = []machineAction{{
 		}
 		next.Generation = current.Generation
 		d.Run = func(ctx context.Context) error {
-			return d.locateErrors("resources", errorOf(r.api.Declare(ctx, m.NodeID, next)))
+			return d.locateErrors("resources", errorOf(r.api.Declare(ctx, m.NodeID, next, d.confirmedModules(ctx)...)))
 		}
 		return nil
 	},

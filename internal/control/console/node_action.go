@@ -137,7 +137,9 @@ var nodeActions = []machineAction{
 			d.Submit = "Rename"
 			d.Done = "Renamed the node"
 			d.Command = command("machine", "set", m.NodeID, option("name", orPlaceholder(name, "NAME")))
-			d.Run = changeSettings(r, m, api.MachineChange{Hostname: &name})
+			d.Run = func(ctx context.Context) error {
+				return changeSettings(r, m, api.MachineChange{Hostname: &name, Labels: api.LabelChange{Confirm: d.confirmedModules(ctx)}})(ctx)
+			}
 			return nil
 		},
 	},

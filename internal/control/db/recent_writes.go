@@ -54,6 +54,20 @@ RETURNING number`)
 // may have written any row of the table. Keys may repeat.
 type RowKeys map[string][]string
 
+// With returns the keys of both k and more. It may modify k.
+func (k RowKeys) With(more RowKeys) RowKeys {
+	if k == nil {
+		k = RowKeys{}
+	}
+	for name, keys := range more {
+		k[name] = append(k[name], keys...)
+	}
+	return k
+}
+
+// WrittenKeys returns the keys of the rows that t, and the transactions that share its commit, have written.
+func (t *Tx) WrittenKeys() RowKeys { return RowKeys{}.With(t.conn.written) }
+
 // A writeEffect says which rows of a watched table a statement writes.
 type writeEffect struct {
 	table, column string // table is empty for other statements
@@ -232,9 +246,7 @@ func FindWritesAfter(r *ReadTx, mark WriteMark) (w Writes, err error) {
 		if err := json.Unmarshal([]byte(row.keys), &written); err != nil {
 			return err
 		}
-		for name, keys := range written {
-			w.Keys[name] = append(w.Keys[name], keys...)
-		}
+		w.Keys = w.Keys.With(written)
 		w.Changed = w.Changed || changed
 		return nil
 	})

@@ -175,6 +175,11 @@ func (t *Tx) Each(q *Query, args []any, f func(scan Scan) error) error {
 	return t.conn.recordError(scanAll(context.Background(), rows, f))
 }
 
+// AsRead returns a ReadTx that sees what t has written.
+func (t *Tx) AsRead() *ReadTx {
+	return &ReadTx{ctx: t.ctx, rows: func(q *Query, args []any) (*sql.Rows, error) { return t.conn.queryRows(t.ctx, q, args) }}
+}
+
 // scanOne scans a single row and reports whether there was one.
 func scanOne(rows *sql.Rows, dest []any) (bool, error) {
 	defer rows.Close()

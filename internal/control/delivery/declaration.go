@@ -18,7 +18,7 @@ import (
 	"muster.internal/internal/domain/installcheck"
 )
 
-func (op Operations) Declare(ctx context.Context, nodeID string, d resource.Declaration) (api.NodeDeclaration, error) {
+func (op Operations) Declare(ctx context.Context, nodeID string, d resource.Declaration, confirm ...string) (api.NodeDeclaration, error) {
 	if len(d.Parts)+len(d.Revocations) > 0 {
 		return api.NodeDeclaration{}, api.Invalid("parts", "only the control plane sets parts and revocations; remove these fields")
 	}
@@ -52,7 +52,7 @@ func (op Operations) Declare(ctx context.Context, nodeID string, d resource.Decl
 	if err := checkNodeImage(node, "declare"); err != nil {
 		return api.NodeDeclaration{}, err
 	}
-	n, err := op.SaveOwnDeclaration(ctx, op.Now(), op.by, nodeID, d)
+	n, err := op.SaveOwnDeclaration(ctx, op.Now(), op.by, nodeID, d, confirm...)
 	return op.redactDeclaration(n), err
 }
 
@@ -61,7 +61,7 @@ func (op Operations) Declare(ctx context.Context, nodeID string, d resource.Decl
 // new generation, unless the agent has reverted it. If d.Generation is set, the call fails if the
 // stored declaration has changed since that generation.
 func (s *Service) SaveOwnDeclaration(
-	ctx context.Context, now time.Time, by api.Caller, nodeID string, d resource.Declaration,
+	ctx context.Context, now time.Time, by api.Caller, nodeID string, d resource.Declaration, confirm ...string,
 ) (out api.NodeDeclaration, err error) {
 	err = s.Write(ctx, "declaring a node", now, by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
@@ -84,7 +84,7 @@ func (s *Service) SaveOwnDeclaration(
 		if err := checkOwn(t, m, prev, d); err != nil {
 			return err
 		}
-		if err := t.PutOwnDeclaration(prev, d); err != nil {
+		if err := planning.GuardValues(t, prev, d.Values, confirm, func() error { return t.PutOwnDeclaration(prev, d) }); err != nil {
 			return err
 		}
 		out, err = s.findNodeDeclaration(t, nodeID)

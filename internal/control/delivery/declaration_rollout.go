@@ -5,6 +5,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/lifecycle"
@@ -56,5 +57,5 @@ func undoOwnChange(t *store.Tx, m *store.Machine, own store.OwnDeclarationRow) e
 	if err := checkOwn(t, m, own, d); err != nil {
 		return err
 	}
-	return t.PutOwnDeclaration(own, d)
+	return planning.GuardValues(t, own, d.Values, nil, func() error { return t.PutOwnDeclaration(own, d) })
 }

@@ -881,11 +881,12 @@ func bindAcknowledgeConditions(a *API, o *api.Operation) {
 
 func bindDeclare(a *API, o *api.Operation) {
 	type input struct {
-		NodeID string `path:"id" maxLength:"64"`
-		Body   resource.Declaration
+		NodeID  string   `path:"id" maxLength:"64"`
+		Confirm []string `query:"confirm" doc:"Modules whose impact is accepted"`
+		Body    resource.Declaration
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.NodeDeclaration, error) {
-		return s.Declare(ctx, in.NodeID, in.Body)
+		return s.Declare(ctx, in.NodeID, in.Body, in.Confirm...)
 	})
 }
 

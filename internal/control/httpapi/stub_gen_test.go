@@ -287,8 +287,8 @@ func (stub stub) AcknowledgeConditions(ctx context.Context, serverUUID string, r
 	return fakeResult[api.MachineConditions](stub.fake, "AcknowledgeConditions", serverUUID, r)
 }
 
-func (stub stub) Declare(ctx context.Context, nodeID string, d resource.Declaration) (api.NodeDeclaration, error) {
-	return fakeResult[api.NodeDeclaration](stub.fake, "Declare", nodeID, d)
+func (stub stub) Declare(ctx context.Context, nodeID string, d resource.Declaration, confirm ...string) (api.NodeDeclaration, error) {
+	return fakeResult[api.NodeDeclaration](stub.fake, "Declare", nodeID, d, confirm)
 }
 
 func (stub stub) Declaration(ctx context.Context, nodeID string) (api.NodeDeclaration, error) {

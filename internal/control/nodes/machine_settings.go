@@ -9,6 +9,7 @@ import (
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
@@ -53,7 +54,7 @@ func (op Operations) ChangeMachines(ctx context.Context, c api.MachineChange) (a
 			}
 		}
 		assumeSettings(ctx, targets, c)
-		if err := labelNodes(t, targets, c.Labels); err != nil {
+		if err := changeVariables(t, targets, c); err != nil {
 			return err
 		}
 		all = make([]api.MachineSettings, len(targets))
@@ -65,6 +66,27 @@ func (op Operations) ChangeMachines(ctx context.Context, c api.MachineChange) (a
 		return nil
 	})
 	return all, err
+}
+
+// changeVariables changes the names and labels of all the targets' nodes, and checks the combined effect
+// on placements.
+func changeVariables(t *store.Tx, targets []settingsTarget, c api.MachineChange) error {
+	if c.Hostname == nil && c.Labels.IsEmpty() {
+		return nil
+	}
+	return planning.GuardChange(t, c.Labels.Confirm, func() error {
+		for i := range targets {
+			if c.Hostname != nil {
+				if err := rename(t, &targets[i].node, *c.Hostname); err != nil {
+					return err
+				}
+			}
+			if err := t.LabelNode(&targets[i].node, c.Labels); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
 }
 
 // assumeSettings tells a dry run which change of hostname or labels to preview the impact of. The
@@ -200,11 +222,6 @@ func (s *settingsTarget) checkHas(c api.MachineChange) error {
 // change applies all of c to the machine except the labels. The caller applies the labels to all
 // machines together, so that it can check the combined impact of the new labels.
 func (s *settingsTarget) change(t *store.Tx, c api.MachineChange, passwordHash string) error {
-	if c.Hostname != nil {
-		if err := rename(t, &s.node, *c.Hostname); err != nil {
-			return err
-		}
-	}
 	if c.Note != nil {
 		if err := s.setNote(t, *c.Note); err != nil {
 			return err

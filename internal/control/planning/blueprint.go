@@ -112,11 +112,7 @@ func (op Operations) SetTarget(ctx context.Context, n api.SetTargetRequest) (api
 		p.State = current.ID
 		return none, p
 	}
-	in, _, err := op.ReadInput(ctx, false)
-	if err != nil {
-		return none, err
-	}
-	override := Override{Impacts: planner.RestoreImpacts(in, &b), Confirm: n.Confirm}
+	override := Override{Confirm: n.Confirm, find: func(in planner.Input) []api.Impact { return planner.RestoreImpacts(in, &b) }}
 	return op.SetTargetManually(ctx, op.Now(), op.by, &b, report, override)
 }
 
@@ -169,9 +165,6 @@ func (s *Service) setTarget(
 	if err != nil {
 		return e, err
 	}
-	if terms.override != nil {
-		encoded.Abandons = terms.override.abandons()
-	}
 
 	err = s.Write(ctx, "setting the target", now, by, func(t *store.Tx) error {
 		prev, err := store.FindTarget(t)
@@ -182,7 +175,8 @@ func (s *Service) setTarget(
 			return staleParentError(b, prev)
 		}
 		if terms.override != nil {
-			err = admitManualTarget(t, prev, b, *terms.override)
+			err = admitManualTarget(t, prev, parent, b, terms.override)
+			encoded.Abandons = terms.override.abandons()
 		} else {
 			err = admitPlannedTarget(t, prev, parent, b, terms.onlyRevokes)
 		}
@@ -211,9 +205,9 @@ func (s *Service) setTarget(
 	return e, nil
 }
 
-// admitManualTarget checks that an operator may replace the target prev with b, and audits the
-// override of the disruption budget.
-func admitManualTarget(t *store.Tx, prev api.BlueprintTarget, b *api.Blueprint, override Override) error {
+// admitManualTarget checks that an operator may replace the target prev, whose blueprint is parent,
+// with b. It reviews and audits the override of the disruption budget.
+func admitManualTarget(t *store.Tx, prev api.BlueprintTarget, parent, b *api.Blueprint, override *Override) error {
 	// An older blueprint may refer to secrets that have been deleted. Their versions need no check,
 	// because a restored blueprint gets the newest value in place of a version that is gone.
 	for i := range b.Modules {
@@ -230,7 +224,10 @@ func admitManualTarget(t *store.Tx, prev api.BlueprintTarget, b *api.Blueprint, 
 	if err := t.Store.ControlPlane.GuardTarget(t, b); err != nil {
 		return err
 	}
-	return RecordOverride(t, override, "blueprint/"+b.ID, db.Detail{"operation": ActionSetTarget, "reason": b.Reason})
+	if err := override.review(t, parent); err != nil {
+		return err
+	}
+	return RecordOverride(t, *override, "blueprint/"+b.ID, db.Detail{"operation": ActionSetTarget, "reason": b.Reason})
 }
 
 // admitPlannedTarget checks that the planner may replace the target prev, whose blueprint is parent,

@@ -1,6 +1,8 @@
 package planning
 
 import (
+	"cmp"
+	"maps"
 	"slices"
 
 	"muster.internal/api"
@@ -8,32 +10,27 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/sys/safego"
 )
 
-var diskLabelsQuery = db.Define("impact/disks", `SELECT disk_id, node_id, labels FROM disks WHERE state <> 'decommissioned'`)
+// A Review says how a change to the planner's input would affect the placements.
+type Review planner.Review
 
-// A Review says how a change to modules or labels would affect the placements.
-type Review struct {
-	Obstacles []planner.Obstacle // reasons why the change must be refused
-	Impacts   []api.Impact       // effects that the operator must confirm
-
-	abandoned []blueprint.Abandonment // the modules' data that is no longer kept after the change
-}
-
-// ReviewChange calls the function change, which writes to t, and judges the effect on placements by
-// comparing the state before and after.
+// ReviewChange calls the function change, which writes to t, and has the planner compare the outcomes of
+// its input before and after.
 //
-// Every change that an operator makes to the desired modules, or to labels that modules may select by,
-// must go through ReviewChange. The caller must fail the transaction if the review is not acceptable;
-// see Accept.
+// Every change to the desired modules, or to the labels, names or own declarations of nodes, must go
+// through ReviewChange, which TestChangesAreReviewed enforces. The caller must fail the transaction if the
+// review is not acceptable; see Accept.
 func ReviewChange(t *store.Tx, change func() error) (Review, error) {
-	before, err := loadPlacementRules(t)
+	// Read the target blueprint now, and not after calling change. That function may replace the target,
+	// and reading the new one would put an uncommitted blueprint into the store's cache.
+	_, target, err := t.Store.FindTargetBlueprint(t)
 	if err != nil {
 		return Review{}, err
 	}
-	// Read the target blueprint now, and not after calling change. That function may replace the target,
-	// and reading the new one would put an uncommitted blueprint into the store's cache.
-	if _, before.Parent, err = t.Store.FindTargetBlueprint(t); err != nil {
+	before, err := t.Store.ReadPlannerInput(t, target)
+	if err != nil {
 		return Review{}, err
 	}
 	// Make the change, and find the nodes that it adds to the recurring patching of nodes.
@@ -41,31 +38,14 @@ func ReviewChange(t *store.Tx, change func() error) (Review, error) {
 	if err != nil {
 		return Review{}, err
 	}
-	after, err := loadPlacementRules(t)
+	after, err := t.Store.ReadPlannerInput(t, target)
 	if err != nil {
 		return Review{}, err
 	}
-	impacts := planner.Impacts(before, after)
-	fatal, err := t.Store.ControlPlane.Obstacles(t, before, after, impacts)
-	if err != nil {
-		return Review{}, err
-	}
-	return Review{
-		Obstacles: append(fatal, planner.Obstacles(before, after)...),
-		Impacts:   append(impacts, joiners...),
-		abandoned: planner.Abandonments(before, after),
-	}, nil
-}
-
-// GuardAddedLabels is GuardChange for a change that only adds labels. New labels cannot harm a module,
-// so ReviewChange, which reads the whole fleet, is skipped. New labels can still add nodes to those that
-// are patched on a recurring schedule, and the operator must confirm that.
-func GuardAddedLabels(t *store.Tx, confirm []string, change func() error) error {
-	joiners, err := findPatchJoiners(t, change)
-	if err != nil {
-		return err
-	}
-	return Review{Impacts: joiners}.Check(confirm)
+	r := Review(planner.ReviewChange(before, after))
+	fatal, err := t.Store.ControlPlane.Obstacles(t, &before, &after, r.Impacts)
+	r.Obstacles, r.Impacts = append(fatal, r.Obstacles...), append(r.Impacts, joiners...)
+	return r, err
 }
 
 // GuardChange calls the function change, which writes to t. It returns an error if the planner could not
@@ -78,13 +58,23 @@ func GuardChange(t *store.Tx, confirm []string, change func() error) error {
 	return Accept(t, r, confirm)
 }
 
+// GuardValues is GuardChange for replacing prev, a node's own declaration, with one that has the given values.
+// Without a new value the review could find nothing, so such a change, which may revoke access, is spared its cost.
+func GuardValues(t *store.Tx, prev store.OwnDeclarationRow, values map[string]string, confirm []string, change func() error) error {
+	old, _ := t.Store.OpenOwnInEffect(prev) // the planner also takes an unreadable declaration as empty
+	if maps.Equal(old.Values, values) {
+		return change()
+	}
+	return GuardChange(t, confirm, change)
+}
+
 // Accept checks that a reviewed change has no obstacles, and that the list confirm names every module
 // that the change harms. It then records which of the modules' data is abandoned by the change.
 func Accept(t *store.Tx, r Review, confirm []string) error {
 	if err := r.Check(confirm); err != nil {
 		return err
 	}
-	return abandonData(t, r.abandoned)
+	return abandonData(t, r.Abandoned)
 }
 
 // Check returns a problem if the review has an obstacle, or an impact on a module that is not named in
@@ -92,6 +82,9 @@ func Accept(t *store.Tx, r Review, confirm []string) error {
 func (r Review) Check(confirm []string) error {
 	if len(r.Obstacles) > 0 {
 		o := r.Obstacles[0]
+		if o.Node != "" {
+			return api.Problemf(api.CodeConflict, "cannot change node %s: %s; correct the change, or the module that uses it", o.Node, o.Reason)
+		}
 		if o.Field == "" {
 			return api.Problemf(api.CodeConflict, "cannot remove module %s: %s", o.Module, o.Reason)
 		}
@@ -109,6 +102,21 @@ func (r Review) Check(confirm []string) error {
 type Override struct {
 	Impacts []api.Impact
 	Confirm []string // modules whose impact the operator has accepted
+
+	find func(planner.Input) []api.Impact // if set, finds Impacts; see review
+}
+
+// review finds the impacts of the override from the planner's input as it is in t.
+func (o *Override) review(t *store.Tx, target *api.Blueprint) error {
+	if o.find == nil {
+		return nil
+	}
+	in, err := t.Store.ReadPlannerInput(t, target)
+	if err != nil {
+		return err
+	}
+	o.Impacts = o.find(in)
+	return nil
 }
 
 // Check returns a problem unless all the impacts are confirmed.
@@ -147,34 +155,35 @@ func RecordOverride(t *store.Tx, o Override, subject string, d db.Detail) error 
 	return err
 }
 
-// loadPlacementRules returns the part of the planner's input that decides where modules may run: the
-// desired modules, and the nodes and disks with their labels.
-func loadPlacementRules(t *store.Tx) (in *planner.Input, err error) {
-	in = new(planner.Input)
-	desired, err := store.FindModules(t, store.DesiredModulesQuery)
+// readUncommitted returns the planner's input as it is in t, with b as the target blueprint. It reads only
+// the nodes that were written to since its last call. Write transactions run one at a time, so f needs
+// no lock, but it must serve no other reads.
+func (f *FleetReader) readUncommitted(t *store.Tx, b *api.Blueprint) (planner.Input, error) {
+	r, now := t.AsRead(), t.Now
+	writes, err := db.FindWritesAfter(r, f.mark)
 	if err != nil {
-		return nil, err
+		return planner.Input{}, err
 	}
-	for _, v := range desired {
-		in.Modules = append(in.Modules, *v.Document)
+	// What the last call saw uncommitted may have been rolled back since, so it is read again. That includes
+	// the modules, whose version numbers can then be used for other content.
+	written := t.WrittenKeys()
+	writes.Keys = writes.Keys.With(f.uncommitted).With(written)
+	writes.Unknown = writes.Unknown || now.Sub(f.fullAt).Abs() >= FullReadInterval
+	f.last.Modules, f.overwrites = nil, true
+	for _, id := range f.uncommitted["own_declarations.node_id"] {
+		delete(f.cache, id) // the cache notices a changed row, but not one that is gone
 	}
-	disks := map[string][]planner.Disk{}
-	if err := t.Each(diskLabelsQuery, nil, func(scan db.Scan) error {
-		var d planner.Disk
-		var node string
-		err := scan(&d.ID, &node, db.JSON(&d.Labels))
-		disks[node] = append(disks[node], d)
-		return err
-	}); err != nil {
-		return nil, err
+	state := FleetState{Blueprint: b}
+	if err := safego.Call(func() error { return f.loadState(r, &state, false, writes) }); err != nil {
+		f.resetCache() // the cache may be partly updated
+		return planner.Input{}, err
 	}
-	err = t.Each(store.LiveNodesQuery, nil, func(scan db.Scan) error {
-		n, err := store.ScanNode(scan)
-		in.Nodes = append(in.Nodes, planner.Node{
-			ID: n.ID, Hostname: n.Hostname, Serial: n.Serial,
-			Policy: n.Policy, State: n.State, Labels: n.Labels, Disks: disks[n.ID],
-		})
-		return err
-	})
-	return in, err
+	f.last, f.mark, f.uncommitted = state, writes.Mark, written
+	if writes.Unknown {
+		f.fullAt = now
+	}
+	for i := range state.Nodes {
+		f.s.Presence.FillLink(now, &state.Nodes[i].Node)
+	}
+	return f.BuildInput(state, blueprint.NewRenderer(cmp.Or(b, new(api.Blueprint))), now), nil
 }

@@ -128,7 +128,8 @@ type FleetReader struct {
 	fullAt  time.Time    // when every node was last read
 	refresh bool         // set by Refresh
 
-	overwrites bool // set during readInPlace
+	overwrites  bool       // set during readInPlace
+	uncommitted db.RowKeys // the rows that readUncommitted last saw before their commit
 }
 
 // FullReadInterval is how often a reader reads every node, in case the database was edited by hand.
@@ -213,6 +214,9 @@ func (f *FleetReader) readCached(ctx context.Context, now time.Time, includeNode
 			state.NextBlueprintID = nextID
 			return nil
 		}
+		if state.Target, state.Blueprint, err = f.s.FindTargetBlueprint(r); err != nil {
+			return err
+		}
 		if err := safego.Call(func() error { return f.loadState(r, &state, includeNodes, writes) }); err != nil {
 			f.resetCache() // the cache may be partly updated
 			return err
@@ -227,13 +231,10 @@ func (f *FleetReader) readCached(ctx context.Context, now time.Time, includeNode
 	return state, err
 }
 
-// loadState fills in state from the snapshot r. writes are the commits since the last read. If there is
-// nothing to plan, it stops before reading the nodes, unless includeNodes is set.
+// loadState fills in state, which has its blueprint, from the snapshot r. writes are the commits since the last
+// read. If there is nothing to plan, it stops before reading the nodes, unless includeNodes is set.
 func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bool, writes db.Writes) (err error) {
 	if state.Seed, err = f.readSeed(r); err != nil {
-		return err
-	}
-	if state.Target, state.Blueprint, err = f.s.FindTargetBlueprint(r); err != nil {
 		return err
 	}
 	if state.Budget, err = f.s.findBudget(r); err != nil {

@@ -106,26 +106,12 @@ func (op Operations) ResumeRollout(ctx context.Context, ref string, r api.Resume
 	if err := op.requireStarted(ctx, "resume", ref); err != nil {
 		return api.Rollout{}, err
 	}
-	if !r.Force {
-		return op.SaveResume(ctx, op.Now(), op.by, ref, r)
-	}
-	rollout, err := op.LoadRollout(ctx, ref)
-	if err != nil {
-		return api.Rollout{}, err
-	}
-	in, _, err := op.ReadInput(ctx, false)
-	if err != nil {
-		return api.Rollout{}, err
-	}
-	return op.SaveResume(ctx, op.Now(), op.by, rollout.ID, r, planner.ForcedRolloutImpacts(in, rollout)...)
+	return op.SaveResume(ctx, op.Now(), op.by, ref, r)
 }
 
 // SaveResume continues a rollout and restarts its deadlines. An earlier override of the budget or of the
-// maintenance windows ends, unless req repeats it. impacts are the effects of req.Force, which req must
-// confirm.
-func (s *Service) SaveResume(
-	ctx context.Context, now time.Time, by api.Caller, ref string, req api.ResumeRolloutRequest, impacts ...api.Impact,
-) (api.Rollout, error) {
+// maintenance windows ends, unless req repeats it. req must confirm the effects of req.Force.
+func (s *Service) SaveResume(ctx context.Context, now time.Time, by api.Caller, ref string, req api.ResumeRolloutRequest) (api.Rollout, error) {
 	c := rolloutTransition{
 		event: lifecycle.ResumeRollout, verb: "resume", past: "resumed", reason: req.Reason,
 		force: req.Force, ignoreWindows: req.IgnoreWindows, accept: req.AcceptDifferences,
@@ -134,7 +120,7 @@ func (s *Service) SaveResume(
 		c.past = "exempted from the maintenance windows"
 	}
 	if req.Force {
-		c.past, c.override = "forced", Override{Impacts: impacts, Confirm: req.Confirm}
+		c.past, c.override = "forced", Override{Confirm: req.Confirm}
 	}
 	return s.transitionRollout(ctx, now, by, ref, c)
 }
@@ -258,6 +244,12 @@ func (s *Service) transitionRollout(
 			if err := assumeUndo(ctx, t, r); err != nil {
 				return err
 			}
+		}
+		if c.force {
+			c.override.find = func(in planner.Input) []api.Impact { return planner.ForcedRolloutImpacts(in, r) }
+		}
+		if err := c.override.review(t, b); err != nil {
+			return err
 		}
 
 		r.State, r.Reason = next, summary

@@ -41,6 +41,9 @@ type RehearseFunc func(ctx context.Context, r api.Request) error
 func New(c *core.Core, netboot *netboot.Service, software *software.Service, rehearse RehearseFunc) *Service {
 	s := &Service{Core: c, netboot: netboot, software: software, rehearse: rehearse}
 	s.loop = newPlanLoop(s)
+	if c.Store.ReadPlannerInput == nil { // one reader serves all services of a store
+		c.Store.ReadPlannerInput = s.NewFleetReader().readUncommitted
+	}
 	s.planDuration = promauto.With(c.Metrics).NewHistogram(prometheus.HistogramOpts{
 		Name: "muster_planner_duration_seconds", Buckets: core.DurationBuckets,
 		Help: "Time to read the fleet and plan. Passes that are skipped because nothing changed do not count.",

@@ -26,6 +26,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/ratelimit"
+	"muster.internal/internal/domain/planner"
 	"muster.internal/internal/proto/checkpoint"
 )
 
@@ -73,6 +74,8 @@ type Store struct {
 	InitialBudget api.Budget // see Options
 	Self          Self
 	ControlPlane  ControlPlaneGuard
+	// ReadPlannerInput returns the planner's input as it is in t, with the given target blueprint. Package planning sets it.
+	ReadPlannerInput func(t *Tx, target *api.Blueprint) (planner.Input, error)
 
 	auditLimiter *ratelimit.AuditLimiter
 

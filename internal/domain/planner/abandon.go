@@ -1,113 +1,13 @@
 package planner
 
 import (
-	"slices"
-	"strings"
-
 	"muster.internal/api"
-	"muster.internal/api/module"
 	"muster.internal/internal/domain/blueprint"
 )
 
 // To abandon data is to let a placement leave or change although its data has no known copy. Only an
 // operator can decide that. The decision is stored in the blueprint, on the placements that it
 // names. The planner withdraws a decision that is no longer needed.
-
-// Abandonments returns the data that is given up between two inputs of the planner. A
-// placement gives up data if it must leave its node without a copy, if a new module version no longer
-// keeps the data, or if a changed label gives the data another path. Like Impacts, Abandonments omits
-// what an earlier change has already caused.
-func Abandonments(before, after *Input) (all []blueprint.Abandonment) {
-	b := before.Parent
-	if b == nil {
-		return nil
-	}
-	oldRules, newRules := newFleetRules(before), newFleetRules(after)
-	versions := indexVersions(b)
-	scaledDown := map[string]bool{} // the modules whose replica count is lowered
-	unselected := map[string]bool{} // IDs of the placements whose node or disk their module no longer selects
-	for i := range b.Nodes {
-		n := &b.Nodes[i]
-		for at := range n.Placements {
-			pl := &n.Placements[at]
-			old, next := oldRules.modules[pl.Module], newRules.modules[pl.Module]
-			if next == nil || newRules.nodes[n.ID] == nil {
-				continue // a removed module retains its data, and a node that has left the fleet has none
-			}
-			running := versions[versionKey{pl.Module, pl.Version}]
-			if !next.HoldsData() && !running.HoldsData() {
-				continue
-			}
-
-			// The placement stays, but a new version or label may make it stop using its data.
-			isNewVersion := old == nil || old.Version != next.Version
-			if drops := droppedData(pl, running, next); drops != "" && isNewVersion {
-				all = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(n, pl), Version: next.Version, Drops: drops})
-			}
-			if drops := movedByLabels(pl, running, oldRules.nodes[n.ID], newRules.nodes[n.ID]); drops != "" {
-				all = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(n, pl), Path: true, Drops: drops})
-			}
-
-			// The placement may have to leave its node.
-			if old == nil || pl.HasEnded() || !next.HoldsData() {
-				continue
-			}
-			if pl.Guest == "" { // a guest takes its disks along when it migrates
-				if next.ChecksCopies() {
-					continue // the planner removes the placement only once its data has a copy
-				}
-				place := placementLocation{n.ID, pl.Disk}
-				if oldRules.matches(old, place) && !newRules.matches(next, place) && blueprint.KeepsData(pl, running, next) {
-					all = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(n, pl)})
-					unselected[pl.ID] = true
-				}
-			}
-			if next.Place.Replicas < old.Place.Replicas {
-				scaledDown[pl.Module] = true
-			}
-		}
-	}
-	if len(scaledDown) == 0 {
-		return all
-	}
-	in := *after
-	in.Parent = b
-	p := loadPlan(&in, newInvalidDeclarations())
-	for _, mod := range p.order {
-		if !scaledDown[mod.name] || mod.desired == nil {
-			continue
-		}
-		for _, r := range p.surplusPlacements(mod) {
-			if n, pl := p.resolve(r); !unselected[pl.ID] && p.isProtected(mod, pl) {
-				all = append(all, blueprint.Abandonment{PlacementData: blueprint.DataOf(&n.planned, pl)})
-			}
-		}
-	}
-	return all
-}
-
-// movedByLabels names some data of placement pl whose path would change because its node's labels change.
-// It returns "" if there is none. m is the placement's module version. The last two arguments are the
-// node before and after the change, and the first of them may be nil.
-func movedByLabels(pl *api.BlueprintPlacement, m *module.Module, before, after *Node) string {
-	if before == nil || pl.HasEnded() {
-		return ""
-	}
-	inputs := map[string]string{}
-	for name := range pl.Inputs {
-		label, isLabel := strings.CutPrefix(name, module.LabelPrefix)
-		value := after.Labels[label]
-		if !isLabel || value == before.Labels[label] {
-			continue
-		}
-		// If a required label is deleted, the placement keeps its last value, so the path stays.
-		if value != "" || !slices.Contains(m.RequiredLabels(), label) {
-			inputs[name] = value
-		}
-	}
-	_, data := movedData(pl, m, inputs)
-	return data
-}
 
 // Releasable returns the data of the named module that request selects and that an operator can give
 // up now. That is data which ended placements have left behind, and data that blocks a placement's

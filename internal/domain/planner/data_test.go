@@ -19,7 +19,7 @@ func (f *fleet) confirm(change func()) []blueprint.Abandonment {
 		before.Nodes[i].Disks = slices.Clone(before.Nodes[i].Disks)
 	}
 	change()
-	all := planner.Abandonments(&before, new(f.input()))
+	all := planner.ReviewChange(before, f.input()).Abandoned
 	f.abandon(all)
 	return all
 }
@@ -190,11 +190,8 @@ func TestVariableThatMovesData(t *testing.T) {
 
 			f.release("wiki", api.ReleaseDataRequest{Placement: f.on("wiki", "a").ID})
 			expect("two", false)
-			if asked := f.confirm(func() { set(f.node("a"), "three") }); variable == "node.labels.dir" {
-				expect("three", false)
-			} else if expect("two", true); len(asked) > 0 {
-				t.Errorf("gave up %v", asked)
-			}
+			f.confirm(func() { set(f.node("a"), "three") })
+			expect("three", false)
 		})
 	}
 }

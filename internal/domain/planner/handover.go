@@ -129,19 +129,25 @@ func (p *plan) mustLeave(n *node, pl *api.BlueprintPlacement, m *module.Module) 
 
 // isUnwanted reports whether an operator has asked for a placement of m to leave its node or disk.
 func (p *plan) isUnwanted(n *node, pl *api.BlueprintPlacement, m *module.Module) bool {
-	if n.input.Policy == api.PolicyGracefulRemove || !module.Selects(m.Place.Where, n.input.Labels) {
+	if n.input.Policy == api.PolicyGracefulRemove || !n.isSelected(pl, m) {
 		return true
 	}
-	if len(m.Place.Pinned) > 0 && !isPinnedTo(m, n) {
+	if d := n.disk(pl.Disk); d != nil && d.Policy == api.DiskPolicyGracefulRemove {
 		return true
-	}
-	if d := n.disk(pl.Disk); d != nil {
-		isUnselected := m.Place.EachDisk && !module.Selects(m.Place.WhereDisk, d.Labels)
-		if d.Policy == api.DiskPolicyGracefulRemove || isUnselected {
-			return true
-		}
 	}
 	return m.Place.Replicas > 0 && p.departureReason(n, pl, m) != noDeparture
+}
+
+// isSelected reports whether the labels and pins of m select the node and the disk of a placement.
+func (n *node) isSelected(pl *api.BlueprintPlacement, m *module.Module) bool {
+	if d := n.disk(pl.Disk); d != nil && m.Place.EachDisk && !module.Selects(m.Place.WhereDisk, d.Labels) {
+		return false
+	}
+	return selectsNode(m, n.input)
+}
+
+func selectsNode(m *module.Module, n *Node) bool {
+	return module.Selects(m.Place.Where, n.Labels) && (len(m.Place.Pinned) == 0 || slices.Contains(m.Place.Pinned, n.ID))
 }
 
 func isEvacuating(pl *api.BlueprintPlacement) bool {

@@ -2,6 +2,7 @@ package planner
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -11,70 +12,77 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// The functions in this file judge a change before it is stored. They compare the planner's input
-// before and after the change, and use only the target blueprint, the modules, and the names
-// and labels of nodes and disks. They evaluate the placement rules directly, because
-// the planner may take any number of steps to carry out a change.
+// This file reviews a change before it is stored. It finds the outcome of the planner's input before and
+// after the change, and holds only the difference against the change.
 
-// Impacts returns the harm that a change would do, sorted by module. The arguments are the planner's
-// input before and after the change. A module is listed if the change makes it match no node, abandons
-// its data, or ends more than half of its placements. A module that configures the host itself is listed
-// if any of its placements ends. Harm that an earlier change already caused is not reported again, but
-// placements that are still due to end because of it count toward the half.
-func Impacts(before, after *Input) []api.Impact {
-	oldRules, newRules := newFleetRules(before), newFleetRules(after)
-	placements := livePlacements(before.Parent, newRules.nodes)
-	names := slices.Concat(slices.Collect(maps.Keys(oldRules.modules)), slices.Collect(maps.Keys(newRules.modules)))
-	slices.Sort(names)
-	abandoned := map[string][]blueprint.Abandonment{}
-	for _, a := range Abandonments(before, after) {
-		abandoned[a.Module] = append(abandoned[a.Module], a)
-	}
-	var impacts []api.Impact
-	for _, name := range slices.Compact(names) {
-		old, next := oldRules.modules[name], newRules.modules[name]
-		impact := api.Impact{Module: name, Total: len(placements[name])}
-		// Matching no node is news only if the module matched before, or its placement rules have changed.
-		impact.MatchesNoNode = newRules.matchesNoNode(next)
-		newlyUnmatched := false
-		if impact.MatchesNoNode {
-			newlyUnmatched = !oldRules.matchesNoNode(old) ||
-				old.Place.String() != next.Place.String() ||
-				!slices.Equal(old.RequiredLabels(), next.RequiredLabels())
-		}
+// A Review is what a change would do to the placements.
+type Review struct {
+	Obstacles []Obstacle              // reasons why the change must be refused
+	Impacts   []api.Impact            // harm that the operator must confirm, sorted by module
+	Abandoned []blueprint.Abandonment // the data that the operator gives up by confirming
+}
 
-		// Count the placements that end. newlyEnded says that this change, not an earlier one, ends some.
-		newlyEnded := false
-		if next != nil && next.Place.Replicas > 0 {
-			impact.Ended = max(0, impact.Total-next.Place.Replicas)
-			newlyEnded = impact.Ended > 0 && (old == nil || next.Place.Replicas < old.Place.Replicas)
-		} else {
-			for _, pl := range placements[name] {
-				if !newRules.selects(next, pl) {
-					impact.Ended++
-					impact.Nodes = append(impact.Nodes, newRules.nodes[pl.node].shortName())
-					newlyEnded = newlyEnded || old == nil || oldRules.selects(old, pl)
-				}
-			}
-			slices.Sort(impact.Nodes)
-			impact.Nodes = slices.Compact(impact.Nodes)
-		}
-		for _, a := range abandoned[name] {
-			impact.Drops = cmp.Or(impact.Drops, a.Drops)
-			// One placement can have several abandonments, which are adjacent.
-			if count := len(impact.Data); count == 0 || impact.Data[count-1] != a.PlacementData {
-				impact.Data = append(impact.Data, a.PlacementData)
-			}
-		}
-		impact.AbandonsData = len(impact.Data) > 0 || newlyEnded && anyVersionHoldsData(before.Parent, cmp.Or(old, next))
-		impact.HostConfiguration = newlyEnded && cmp.Or(old, next).RunsWhileDrained()
-		endsMost := newlyEnded && 2*impact.Ended > impact.Total
-		losesPlacements := endsMost || impact.HostConfiguration
-		if newlyUnmatched || impact.AbandonsData || losesPlacements {
-			impacts = append(impacts, impact)
+// ReviewChange reviews the change from one input to another. Both must have the same nodes, and the same
+// placements in their blueprints.
+func ReviewChange(before, after Input) (review Review) {
+	old, next := findOutcome(before), findOutcome(after)
+	for _, name := range sortedKeys(next.modules) {
+		review.addImpact(name, old, next)
+	}
+	review.Obstacles = moduleObstacles(&before, next)
+	if len(review.Obstacles) == 0 {
+		review.Obstacles = append(versionObstacles(old, next), variableObstacles(old, next)...)
+	}
+	return review
+}
+
+// addImpact lists a module if the change makes it match no node, abandons its data, or ends more than half
+// of its placements. A module that configures the host itself is listed if any of its placements ends. Harm
+// that an earlier change already caused is not reported again, but placements that are still due to end
+// because of it count toward the half.
+func (review *Review) addImpact(name string, old, next *outcome) {
+	was, is := cmp.Or(old.modules[name], new(moduleOutcome)), next.modules[name]
+	m := cmp.Or(was.desired, is.desired)
+	if m == nil {
+		return
+	}
+	impact := api.Impact{Module: name, Total: is.total, Ended: is.ended, MatchesNoNode: next.matchesNoNode(is.desired)}
+	impact.Nodes = slices.Compact(slices.Sorted(maps.Values(is.endedOn)))
+	// Matching no node is news only if the module matched before, or its placement rules have changed.
+	newlyUnmatched := false
+	if impact.MatchesNoNode {
+		newlyUnmatched = !old.matchesNoNode(was.desired) ||
+			m.Place.String() != is.desired.Place.String() ||
+			!slices.Equal(m.RequiredLabels(), is.desired.RequiredLabels())
+	}
+	newlyEnded := is.ended > was.ended || was.desired == nil && is.ended > 0
+	for id := range is.endedOn {
+		newlyEnded = newlyEnded || was.endedOn[id] == ""
+	}
+
+	known, listed := map[blueprint.Abandonment]bool{}, map[string]bool{}
+	for _, a := range was.abandoned {
+		known[a] = true
+	}
+	abandoned := slices.DeleteFunc(is.abandoned, func(a blueprint.Abandonment) bool { return known[a] })
+	if newlyEnded {
+		abandoned = append(abandoned, is.surplusData...)
+	}
+	for _, a := range abandoned {
+		impact.Drops = cmp.Or(impact.Drops, a.Drops)
+		if !listed[a.Placement] {
+			impact.Data, listed[a.Placement] = append(impact.Data, a.PlacementData), true
 		}
 	}
-	return impacts
+	review.Abandoned = append(review.Abandoned, abandoned...)
+
+	impact.AbandonsData = len(impact.Data) > 0 || newlyEnded && anyVersionHoldsData(old.input.Parent, m)
+	impact.HostConfiguration = newlyEnded && m.RunsWhileDrained()
+	endsMost := newlyEnded && 2*impact.Ended > impact.Total
+	losesPlacements := endsMost || impact.HostConfiguration
+	if newlyUnmatched || impact.AbandonsData || losesPlacements {
+		review.Impacts = append(review.Impacts, impact)
+	}
 }
 
 // anyVersionHoldsData reports whether m, or a version of it that is still placed, holds data.
@@ -83,122 +91,53 @@ func anyVersionHoldsData(b *api.Blueprint, m *module.Module) bool {
 		slices.ContainsFunc(b.Modules, func(other module.Module) bool { return other.Name == m.Name && other.HoldsData() })
 }
 
-// fleetRules indexes the desired modules and the nodes that are in the fleet.
-type fleetRules struct {
-	modules map[string]*module.Module
-	nodes   map[string]*Node
-}
-
-func newFleetRules(in *Input) fleetRules {
-	f := fleetRules{map[string]*module.Module{}, make(map[string]*Node, len(in.Nodes))}
-	for i := range in.Modules {
-		f.modules[in.Modules[i].Name] = &in.Modules[i]
-	}
-	for i := range in.Nodes {
-		if n := &in.Nodes[i]; n.State != api.NodeDecommissioned && n.Policy != api.PolicyExpunged {
-			f.nodes[n.ID] = n
-		}
-	}
-	return f
-}
-
-// A placementLocation is the node and the durable disk of a placement.
-type placementLocation struct{ node, disk string }
-
-// livePlacements returns, by module, the placements on the given nodes that have not
-// ended. A replica and its replacement count as one.
-func livePlacements(b *api.Blueprint, nodes map[string]*Node) map[string][]placementLocation {
-	if b == nil {
-		return nil
-	}
-	each := func(visit func(node string, pl *api.BlueprintPlacement)) {
-		for i := range b.Nodes {
-			n := &b.Nodes[i]
-			for at := range n.Placements {
-				if pl := &n.Placements[at]; nodes[n.ID] != nil && !pl.HasEnded() {
-					visit(n.ID, pl)
-				}
-			}
-		}
-	}
-	replaced := map[string]bool{}
-	each(func(_ string, pl *api.BlueprintPlacement) {
-		if pl.Replaces != "" {
-			replaced[pl.Replaces] = true
-		}
-	})
-	all := map[string][]placementLocation{}
-	each(func(node string, pl *api.BlueprintPlacement) {
-		if !replaced[pl.ID] {
-			all[pl.Module] = append(all[pl.Module], placementLocation{node, pl.Disk})
-		}
-	})
-	return all
-}
-
-// selects reports whether module m keeps its placement at the given place. m is nil if the module is
-// not desired. Replicas are kept wherever they are, because they leave a node only when they are
-// replaced.
-func (f fleetRules) selects(m *module.Module, place placementLocation) bool {
-	if m == nil || f.nodes[place.node] == nil {
-		return false
-	}
-	return m.Place.Replicas > 0 || f.matches(m, place)
-}
-
-// matches reports whether the node and disk of a placement satisfy m's label selectors, and whether the
-// node is in m's list of pinned nodes, if m has one.
-func (f fleetRules) matches(m *module.Module, place placementLocation) bool {
-	n := f.nodes[place.node]
-	return n != nil && selectsNode(m, n) && !slices.ContainsFunc(n.Disks, func(d Disk) bool {
-		return m.Place.EachDisk && d.ID == place.disk && !module.Selects(m.Place.WhereDisk, d.Labels)
-	})
-}
-
-func selectsNode(m *module.Module, n *Node) bool {
-	return module.Selects(m.Place.Where, n.Labels) && (len(m.Place.Pinned) == 0 || slices.Contains(m.Place.Pinned, n.ID))
-}
-
 // matchesNoNode reports whether m is desired and the fleet has nodes, but none with the
 // labels that m requires.
-func (f fleetRules) matchesNoNode(m *module.Module) bool {
-	if m == nil || len(f.nodes) == 0 {
+func (p *plan) matchesNoNode(m *module.Module) bool {
+	if m == nil {
 		return false
 	}
-	diskMatches := func(d Disk) bool { return module.Selects(m.Place.WhereDisk, d.Labels) }
+	diskMatches := func(d Disk) bool {
+		return d.State != api.DiskDecommissioned && module.Selects(m.Place.WhereDisk, d.Labels)
+	}
 	required := m.RequiredLabels()
 	if m.Place.Spread != "" {
 		required = append(required, m.Place.Spread)
 	}
-	for _, n := range f.nodes {
-		lacksLabel := func(label string) bool { return n.Labels[label] == "" }
-		if !selectsNode(m, n) || slices.ContainsFunc(required, lacksLabel) {
+	hasNodes := false
+	for i := range p.nodes {
+		n := &p.nodes[i]
+		if n.input == nil || n.hasLeftFleet() {
 			continue
 		}
-		if len(m.Place.WhereDisk) == 0 || slices.ContainsFunc(n.Disks, diskMatches) {
+		hasNodes = true
+		lacksLabel := func(label string) bool { return n.input.Labels[label] == "" }
+		if !selectsNode(m, n.input) || slices.ContainsFunc(required, lacksLabel) {
+			continue
+		}
+		if len(m.Place.WhereDisk) == 0 || slices.ContainsFunc(n.input.Disks, diskMatches) {
 			return false
 		}
 	}
-	return true
+	return hasNodes
 }
 
-// An Obstacle is the reason why a change to a module could never take effect.
+// An Obstacle is the reason why a change could never take effect.
 type Obstacle struct {
 	Module string
 	Field  string // the module's field at fault, or "" if the module cannot be removed
+	Node   string // in place of Module and Field, the title of a node whose labels, values or name are at fault
 	Reason string
 }
 
-// Obstacles compares the planner's input before and after a change, and returns the reasons why the
-// planner would refuse to carry out the changes to modules.
-func Obstacles(before, after *Input) (all []Obstacle) {
-	oldRules, newRules := newFleetRules(before), newFleetRules(after)
-	p := &plan{input: before, versions: indexVersions(before.Parent)}
+// moduleObstacles returns the reasons why the planner would refuse the changed modules, wherever they run.
+func moduleObstacles(before *Input, next *outcome) (all []Obstacle) {
+	p, after := &plan{input: before, versions: indexVersions(before.Parent)}, next.input
 	for i := range after.Modules {
 		m := &after.Modules[i]
-		old := oldRules.modules[m.Name]
+		old := module.Find(before.Modules, m.Name)
 		for _, name := range m.After {
-			if oldRules.modules[name] != nil && newRules.modules[name] == nil {
+			if module.Find(before.Modules, name) != nil && module.Find(after.Modules, name) == nil {
 				all = append(all, Obstacle{Module: name, Reason: m.Name + " depends on it; remove that module first"})
 			}
 		}
@@ -206,25 +145,126 @@ func Obstacles(before, after *Input) (all []Obstacle) {
 			continue
 		}
 		if reason := cmp.Or(secondOverlayReason(m, after.Modules), p.overlayConflict(m)); reason != "" {
-			all = append(all, Obstacle{m.Name, "overlay", reason})
+			all = append(all, Obstacle{Module: m.Name, Field: "overlay", Reason: reason})
 		} else if reason := p.validateModule(m); reason != "" {
-			all = append(all, Obstacle{m.Name, fieldAtFault(p.newestVersion(m.Name), m), reason})
+			all = append(all, Obstacle{Module: m.Name, Field: fieldAtFault(p.newestVersion(m.Name), m), Reason: reason})
 		}
 		if cycle := module.FindCycle(m, after.Modules); cycle != nil {
 			reason := "dependency cycle: " + strings.Join(cycle, " after ") +
 				"; none of these modules could start, so remove one of the dependencies"
-			all = append(all, Obstacle{m.Name, "after", reason})
+			all = append(all, Obstacle{Module: m.Name, Field: "after", Reason: reason})
 		}
 		for _, id := range m.Place.Pinned {
 			// Check only the nodes that this version newly pins. Otherwise a pinned node that has since left the
 			// fleet would block every update of the module.
-			if newRules.nodes[id] == nil && (old == nil || !slices.Contains(old.Place.Pinned, id)) {
+			n := next.findNode(id)
+			isUnknown := n == nil || n.input == nil || n.hasLeftFleet()
+			if isUnknown && (old == nil || !slices.Contains(old.Place.Pinned, id)) {
 				reason := "no node in the fleet has the ID " + id + "; list the IDs with muster machine ls"
-				all = append(all, Obstacle{m.Name, "place.pinned", reason})
+				all = append(all, Obstacle{Module: m.Name, Field: "place.pinned", Reason: reason})
 			}
 		}
 	}
 	return all
+}
+
+// versionObstacles returns an obstacle for each newly desired version that could never be rolled out.
+func versionObstacles(old, next *outcome) (all []Obstacle) {
+	changed := slices.DeleteFunc(slices.Clone(next.order), func(mod *moduleState) bool {
+		was, is := module.Find(old.input.Modules, mod.name), next.modules[mod.name]
+		if len(is.staying) == 0 || was != nil && was.Version == is.desired.Version {
+			return true
+		}
+		return next.matchesNoNode(is.desired) // it waits for its nodes, which the operator confirms
+	})
+	if len(changed) > 0 {
+		next.updateAll()
+	}
+	for _, mod := range changed {
+		if reason := refusedEverywhere(mod, old, next); reason != "" {
+			reason = fmt.Sprintf("version %d could never be rolled out, because no placement can take it: %s", mod.desired.Version, reason)
+			all = append(all, Obstacle{Module: mod.name, Field: "module", Reason: reason})
+		}
+	}
+	return all
+}
+
+// refusedEverywhere returns a cause if the planner refuses the module's desired version for all its
+// placements, and neither time nor another node would help. It returns "" if all causes are older than
+// the change, so that an existing problem does not stop an unrelated change, such as a revocation.
+func refusedEverywhere(mod *moduleState, old, next *outcome) (cause string) {
+	was := module.Find(old.input.Modules, mod.name)
+	for _, r := range next.modules[mod.name].staying {
+		n, pl := next.resolve(r)
+		if pl.Version == mod.desired.Version {
+			err := next.declarationError(r.node)
+			if err == nil || next.blamesOthers(n, mod.name) {
+				return ""
+			}
+			if cause == "" && old.declarationError(r.node) == nil {
+				cause = fmt.Sprintf("the declaration of node %s would be invalid: %v", n.title(), err)
+			}
+			continue
+		}
+		reason := next.updateBlocker(n, pl, mod.desired)
+		if next.updatesBySurge(&mod.moduleRollout, pl) || next.mayPass(reason, mod.desired) {
+			return ""
+		}
+		oldNode, oldPlacement := old.resolve(r)
+		isNew := was == nil || old.updateBlocker(oldNode, oldPlacement, was) != reason
+		if cause == "" && isNew {
+			cause = fmt.Sprintf("node %s is %s", n.title(), reason)
+		}
+	}
+	return cause
+}
+
+// blamesOthers reports whether the node's declaration is invalid only because of other modules' updates.
+func (o *outcome) blamesOthers(n *node, name string) bool {
+	offending := o.offendingModules(o.renderer, n)
+	return len(offending) > 0 && !slices.Contains(offending, name)
+}
+
+// mayPass reports whether a node's reason to reject version m may end without an operator.
+func (p *plan) mayPass(reason rejection, m *module.Module) bool {
+	if detailed, isDetailed := reason.(detailedRejection); isDetailed {
+		reason = detailed.kind
+	}
+	switch reason {
+	case inventoryMissing, sizeUnknown, valueMissing, overlayKeyMissing, overlayAddressMissing: // the agent has yet to report
+		return true
+	case needUnmet, libvirtMissing, hypervisorUnsuitable: // a dependency may be about to install it
+		return slices.ContainsFunc(m.After, func(name string) bool { return !p.moduleState(name).settled })
+	}
+	return false
+}
+
+// variableObstacles returns an obstacle for each node whose declaration becomes invalid with its new
+// labels, values or name.
+func variableObstacles(old, next *outcome) (all []Obstacle) {
+	for i := range min(len(old.nodes), len(next.nodes)) { // an input with nothing to plan has no nodes
+		n := &next.nodes[i]
+		if n.input == nil || n.hasLeftFleet() || !next.seesChange(n, &old.nodes[i]) {
+			continue
+		}
+		if err := next.declarationError(i); err != nil && old.declarationError(i) == nil {
+			all = append(all, Obstacle{Node: n.title(), Reason: fmt.Sprintf("its declaration would be invalid: %v", err)})
+		}
+	}
+	return all
+}
+
+// seesChange reports whether a placement on node n uses a label, value or name that differs in the
+// node's earlier record, was.
+func (p *plan) seesChange(n, was *node) bool {
+	differs := func(name string) bool { return module.IsNodeVariable(name) && n.variable(name) != was.variable(name) }
+	return n.anyPlacement(func(pl *api.BlueprintPlacement) bool {
+		inputs := p.inputsInUse(pl)
+		if inputs == nil {
+			return false
+		}
+		return slices.ContainsFunc(inputs.pinned, differs) || inputs.usesHostname && was.input.Hostname != n.input.Hostname
+	})
 }
 
 // fieldAtFault returns the name of the field to blame after validateModule has refused the module

@@ -113,7 +113,11 @@ func ForcedRolloutImpacts(in Input, r api.Rollout) []api.Impact {
 	for _, pl := range DescribeRollout(in, r).Placements {
 		pending[pl.ID] = pl.Progress == api.ProgressPending
 	}
+	result := findOutcome(in).modules[r.Module]
 	return sumEffects(in, func(_ *node, pl *api.BlueprintPlacement, _ *module.Module) effect {
+		if result != nil && result.endedOn[pl.ID] != "" {
+			return effect{fate: fateEnds, atOnce: true}
+		}
 		if !pending[pl.ID] {
 			return effect{}
 		}

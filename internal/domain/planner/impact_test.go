@@ -83,7 +83,7 @@ func TestImpacts(t *testing.T) {
 			before := f.input()
 			c.change(f)
 			after, got := f.input(), ""
-			for _, i := range planner.Impacts(&before, &after) {
+			for _, i := range planner.ReviewChange(before, after).Impacts {
 				got += strings.TrimPrefix(i.String(), "module m would ")
 			}
 			if got != c.want {
@@ -104,7 +104,7 @@ func TestObstacles(t *testing.T) {
 		before := f.input()
 		f.want(impactModule(2, fields))
 		after, got := f.input(), ""
-		for _, o := range planner.Obstacles(&before, &after) {
+		for _, o := range planner.ReviewChange(before, after).Obstacles {
 			got += o.Field
 		}
 		if got != want {

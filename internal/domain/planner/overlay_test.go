@@ -168,7 +168,7 @@ func TestOverlayRefusals(t *testing.T) {
 	before := f.input()
 	f.want(overlayModule("another", 1, "10.214.0.0/16"))
 	f.want(overlayModule("wg", 2, "10.215.0.0/16"))
-	if got := planner.Obstacles(&before, new(f.input())); len(got) != 2 || got[0].Field != "overlay" || got[1].Field != "overlay" {
+	if got := planner.ReviewChange(before, f.input()).Obstacles; len(got) != 2 || got[0].Field != "overlay" || got[1].Field != "overlay" {
 		t.Errorf("obstacles: %+v", got)
 	}
 	f.converge()

@@ -197,9 +197,9 @@ func (c *change) concerns(nodeID string, pl *api.BlueprintPlacement) bool {
 }
 
 // assumeAbandoned marks in c.after the placements' data that the operator would agree to lose by
-// confirming the change, so that the simulated planner may remove those placements.
-func (c *change) assumeAbandoned() {
-	all := Abandonments(&c.before, &c.after)
+// confirming the change, so that the simulated planner may remove those placements. all holds the data
+// that the review of the change has found.
+func (c *change) assumeAbandoned(all []blueprint.Abandonment) {
 	for _, d := range c.dataOnTargets() {
 		if slices.Contains(c.AbandonData, d.Module) && !c.isLoss() {
 			all = append(all, blueprint.Abandonment{PlacementData: d})
@@ -235,7 +235,11 @@ func (c *change) dataOnTargets() (all []api.PlacementData) {
 // simulate runs the planner until the fleet converges after the change, and derives the impact from
 // the difference between the placements before and after.
 func (c *change) simulate() (d ChangePreview) {
-	c.assumeAbandoned()
+	var review Review
+	if c.Event == "" {
+		review = ReviewChange(c.before, c.after)
+	}
+	c.assumeAbandoned(review.Abandoned)
 	c.replacedBy = map[string]string{}
 	batches := newBatchCounter(c.before.Parent)
 	d.PlanPreview = simulate(c.after, func(b *api.Blueprint) {
@@ -286,10 +290,7 @@ func (c *change) simulate() (d ChangePreview) {
 		}
 	}
 	d.Impact = c.describeNodes(impacts)
-	if c.Event == "" {
-		d.Impact.Include(Impacts(&c.before, &c.after))
-	}
-
+	d.Impact.Include(review.Impacts)
 	d.Impact.Notes = append(d.Impact.Notes, c.secondCopyNotes()...)
 
 	// Add what remains blocked or pending in the end.

@@ -128,6 +128,16 @@ func (s *kindSource) readDeclaration(n ast.Node) bool {
 
 func (s *kindSource) checkNode(n ast.Node) bool {
 	switch n := n.(type) {
+	case *ast.CaseClause: // a kind that is only compared is not formatted
+		for _, statement := range n.Body {
+			ast.Inspect(statement, s.checkNode)
+		}
+		for _, condition := range n.List {
+			if _, isName := condition.(*ast.Ident); !isName {
+				ast.Inspect(condition, s.checkNode)
+			}
+		}
+		return false
 	case *ast.Ident: // a rejection without a call of "with"
 		if format, ok := s.rejections[n.Name]; ok {
 			s.checkCount(n, format, 0)

@@ -1,0 +1,42 @@
+package cli_test
+
+import (
+	"fmt"
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+func TestEveryChangeIsReviewed(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	const wiki = `
+module: wiki
+place: {each_node: true}
+values: {dir: one, file: wiki}
+asks: {memory_mib: %d}
+resources:
+  - file: {path: "/etc/{{ values.file }}", content: hello}
+  - container: {name: wiki, image: "wiki:1", mounts: [{source: "/srv/{{ node.hostname }}/{{ values.dir }}", target: /data}]}
+`
+	version := func(memory int) string { return f.WriteFile("wiki.yaml", fmt.Sprintf(wiki, memory)) }
+	set := func(values string) string {
+		return "machine config set web1 " + f.WriteFile("own.yaml", "values: "+values)
+	}
+	f.Succeed("module add " + version(1) + clitest.Wait)
+
+	// The number of a refused version is used again, for other content.
+	f.Expect(cmdutil.ExitUsage, "", "module add --yes "+version(1<<24), "could never be rolled out", "short of memory")
+	f.Expect(cmdutil.ExitUsage, "", "apply --yes -f "+version(1<<24), "could never be rolled out")
+	f.Succeed("module add --yes "+version(2)+clitest.Wait, "version 2")
+
+	f.Expect(cmdutil.ExitConflict, "", set("{file: ../x}"), "cannot change node web1", "would be invalid")
+	f.Succeed(set("{dir: two}")+" --dry-run", "abandon the data")
+	for _, command := range []string{set("{dir: two}"), "machine set web2 --name web3"} {
+		f.Expect(cmdutil.ExitFailed, "", command+" --yes", "--abandon-data wiki")
+		f.Succeed(command + " --yes --abandon-data wiki")
+	}
+	f.Eventually("machine config show web1 --all", "/srv/web1/two")
+	f.Eventually("machine config show web3 --all", "/srv/web3/one")
+}
