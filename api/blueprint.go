@@ -138,6 +138,9 @@ type BlueprintNode struct {
 	IDCounter  int64                `json:"drawn"`
 	Placements []BlueprintPlacement `json:"placements,omitempty"`
 	Disks      []BlueprintDisk      `json:"disks,omitempty"` // disks that are being removed
+	// ReportedData is data that the node had from a declaration which the database lost. It is protected
+	// until an operator releases it. The list is shared between blueprints.
+	ReportedData []PlacementData `json:"reported_data,omitempty"`
 }
 
 // A BlueprintPlacement is a placement as recorded in a blueprint.

@@ -87,6 +87,9 @@ type ModuleVersion struct {
 	Place   string    `json:"place"`             // where the module runs, in words for display
 	AddedAt time.Time `json:"added_at"`
 	AddedBy string    `json:"added_by"`
+	// KeptRule is set while the version is desired because of a rollback, and runs with the placement rule
+	// of the version that was rolled back. Place and Document then show that rule, and not the version's own.
+	KeptRule *module.Rule `json:"kept_rule,omitempty"`
 	// Notes is set in the response to a call that made this version the desired one. It tells the
 	// operator what to expect, such as whether a module that was removed earlier gets its data back.
 	Notes []string `json:"notes,omitempty"`

@@ -13,7 +13,15 @@ type PlacementData struct {
 	// Retained means that the placement ended because its module was removed, and that the data is
 	// used again if the module is deployed again. See BlueprintPlacement.Retained.
 	Retained bool `json:"retained,omitempty"`
+	// Reported means that only the node's report after a restore of the database showed the data. Placement then
+	// names no placement, and serves only to release the data. Module may begin with OwnImpactPrefix.
+	Reported bool `json:"reported,omitempty"`
+	// AnyDisk is set for reported data that may be on any of the node's disks.
+	AnyDisk bool `json:"any_disk,omitempty"`
 }
+
+// MayBeOn reports whether the data may be on the disk with this ID, which is "" for a disk that is not adopted.
+func (d PlacementData) MayBeOn(disk string) bool { return d.AnyDisk || disk != "" && d.Disk == disk }
 
 // Title names the placement and its node.
 func (d PlacementData) Title() string { return d.Name + " on " + d.NodeName }
@@ -22,6 +30,9 @@ func (d PlacementData) Title() string { return d.Name + " on " + d.NodeName }
 func (d PlacementData) Summary() string {
 	if d.Retained {
 		return d.Name + " left data on " + d.NodeName + ", to which it returns if module " + d.Module + " is deployed again"
+	}
+	if d.Reported {
+		return d.Module + " left data on " + d.NodeName + " that the restored database did not know (" + d.Name + ")"
 	}
 	return d.Name + " left abandoned data on " + d.NodeName
 }

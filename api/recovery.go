@@ -24,8 +24,8 @@ type RecoveryService interface {
 	ResumeFromRecovery(ctx context.Context) error
 	// AcceptRollback lets nodes that have a newer declaration than the database (see HeldNode) go
 	// back to the database's declaration. The nodes keep the guests in HeldNode.ReportedGuests.
-	// It returns CodeConflict if recovery mode is active, if one of the nodes is not a HeldNode, or
-	// if one of those guests may also be running elsewhere.
+	// It returns CodeConflict if recovery mode is active, if one of the nodes is not a HeldNode, if
+	// one of those guests may also be running elsewhere, or if a node has data that r does not confirm.
 	AcceptRollback(ctx context.Context, r AcceptRollbackRequest) error
 	// ConfirmClock tells the control plane that its clock is right. While the control plane finds
 	// its clock implausible, it deletes no record as expired; at other times ConfirmClock does
@@ -186,12 +186,16 @@ type HeldNode struct {
 // An AcceptRollbackRequest names the held nodes to release.
 type AcceptRollbackRequest struct {
 	Nodes []string `json:"nodes" minItems:"1" maxItems:"1000" doc:"Node IDs"`
+	// Confirm names the modules whose data on those nodes may be left behind; see Impact.
+	Confirm []string `json:"confirm,omitempty"`
 }
 
 // DeclarationDigests holds a hash of each part of the declaration that the agent of a HeldNode has,
 // so that the control plane can tell how that declaration differs from the database's.
 type DeclarationDigests struct {
 	Digests map[string]string `json:"digests" doc:"By resource (KIND:NAME) and template value (value:NAME)"`
+	// Data is nil if the agent is too old to say which data its declaration keeps.
+	Data []resource.DeclaredData `json:"data,omitzero"`
 }
 
 // Warning tells an admin what to check before ending recovery mode. It is empty if muster has
@@ -236,7 +240,7 @@ func RollbackImpact(held ...HeldNode) (p ImpactPreview) {
 			Other:   n.otherEffects(),
 		})
 	}
-	p.Unchecked = []string{"the availability and the data of modules: the nodes change at once, outside the disruption budget"}
+	p.Unchecked = []string{"the availability of modules: the nodes change at once, outside the disruption budget"}
 	return p
 }
 

@@ -91,7 +91,7 @@ func (m *Module) Validate() (errs []resource.FieldError) {
 	report := func(field, format string, args ...any) {
 		errs = append(errs, resource.FieldError{Field: field, Message: fmt.Sprintf(format, args...)})
 	}
-	if !isName(m.Name) {
+	if !IsName(m.Name) {
 		report("module", "invalid name %q: use at most 40 lowercase letters, digits and hyphens, starting with a letter", m.Name)
 	} else if slices.Contains(reservedNames, m.Name) {
 		report("module", "%q is reserved for template variables", m.Name)
@@ -127,7 +127,7 @@ func (m *Module) Validate() (errs []resource.FieldError) {
 	m.checkHooks(report)
 	m.checkCommands(report)
 	for i, name := range m.After {
-		if !isName(name) || name == m.Name || slices.Index(m.After, name) < i {
+		if !IsName(name) || name == m.Name || slices.Index(m.After, name) < i {
 			report("after", "%q must be the name of another module, listed once", name)
 		}
 	}
@@ -153,8 +153,8 @@ func (m *Module) Validate() (errs []resource.FieldError) {
 // A reportFunc reports a validation error in the field with the given path, such as "place.spread".
 type reportFunc func(field, format string, args ...any)
 
-// isName reports whether s can name a module: it is a short DNS label that starts with a letter.
-func isName(s string) bool { return IsDNSLabel(s) && len(s) <= 40 && unicode.IsLetter(rune(s[0])) }
+// IsName reports whether s can name a module: it is a short DNS label that starts with a letter.
+func IsName(s string) bool { return IsDNSLabel(s) && len(s) <= 40 && unicode.IsLetter(rune(s[0])) }
 
 func (m *Module) checkRequests(report reportFunc) {
 	check := func(field string, value int64) {
@@ -309,7 +309,7 @@ func (m *Module) checkHooks(report reportFunc) {
 			report(field, "must have exactly one of webhook and event")
 		case h.Webhook != "" && !isWebhook(h.Webhook):
 			report(field, "%q is not an http or https URL", h.Webhook)
-		case h.Event != "" && !isName(strings.ReplaceAll(h.Event, "_", "-")):
+		case h.Event != "" && !IsName(strings.ReplaceAll(h.Event, "_", "-")):
 			report(field, "invalid event name %q", h.Event)
 		}
 	}
@@ -514,11 +514,11 @@ func (m *Module) Equal(o *Module) bool {
 	if m == o {
 		return true
 	}
-	// A version of a module never changes, so two shallow copies of the same version are equal. This
-	// shortcut avoids encoding both as JSON.
+	// Only the placement rule of a version can change, in a rollback. So two shallow copies of the same
+	// version differ in nothing else. This shortcut avoids encoding both as JSON.
 	sharesResources := len(m.Resources) > 0 && len(m.Resources) == len(o.Resources) && &m.Resources[0] == &o.Resources[0]
 	if sharesResources && m.Name == o.Name && m.Version == o.Version {
-		return true
+		return equalAsJSON(m.Place, o.Place)
 	}
 	return equalAsJSON(m, o)
 }

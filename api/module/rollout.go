@@ -66,6 +66,15 @@ func (m *Module) RollsBack() bool {
 	return !m.HoldsData()
 }
 
+// WithRuleOf returns a copy of m that has the placement rule of version o. That is what a rollback from o to m
+// restores. ControlPlane stays, because it describes the workload.
+func (m *Module) WithRuleOf(o *Module) *Module {
+	restored := *m
+	restored.Place = o.Place
+	restored.Place.ControlPlane = m.Place.ControlPlane
+	return &restored
+}
+
 func (m *Module) checkRollout(report reportFunc) {
 	r := m.Rollout
 	if r.CanarySize() < 0 {

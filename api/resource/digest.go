@@ -66,3 +66,58 @@ func CompareDigests(from, to map[string]string) (remove, change, add []string) {
 	}
 	return remove, change, add
 }
+
+// DeclaredData is data that a declaration keeps on its node.
+type DeclaredData struct {
+	Module string `json:"module,omitempty"` // empty if the data is declared directly on the node
+	Guest  string `json:"guest,omitempty"`  // the virtual machine of the placement, if it has one
+	// Type and Name are those of a Store, except that a disk is named by its identity. The type is "replica"
+	// if a caught_up check shows that the placement has data.
+	Type string `json:"type"`
+	Name string `json:"name,omitempty"`
+}
+
+// Data returns the data that d, which may be nil, keeps on its node and does not mark as disposable. The result is never nil.
+func (d *Declaration) Data() []DeclaredData {
+	all, parts := []DeclaredData{}, d.Split()
+	for _, id := range slices.Sorted(maps.Keys(parts)) {
+		part, guest := parts[id], ""
+		if i := slices.IndexFunc(part.All, func(r *Resource) bool { return r.VM != nil }); i >= 0 && id != OwnPart {
+			guest = part.All[i].VM.Name
+		}
+		for _, r := range part.All {
+			for _, s := range r.Stores() {
+				isShared := r.VM != nil && !r.VM.HasLocalDisks()
+				switch {
+				case s.Disposable || r.Absent || isShared:
+				case r.Disk != nil:
+					all = append(all, DeclaredData{part.Module, guest, s.Type, r.Disk.Identity})
+				case r.VM != nil:
+					all = append(all, DeclaredData{part.Module, r.VM.Name, s.Type, s.Name})
+				default:
+					all = append(all, DeclaredData{part.Module, guest, s.Type, s.Name})
+				}
+			}
+		}
+		if id != OwnPart && slices.ContainsFunc(d.Checks, func(c Check) bool { return c.ID == id && c.CaughtUp != "" }) {
+			all = append(all, DeclaredData{part.Module, guest, "replica", ""})
+		}
+	}
+	return all
+}
+
+// PossibleData stands in for Data if only the digests of a declaration are known. It returns the disks, containers
+// and virtual machines that would be removed by a change to the declaration next, and the disks that would change.
+func PossibleData(digests map[string]string, next Declaration) (all []DeclaredData) {
+	remove, change, _ := CompareDigests(digests, next.Digests())
+	change = slices.DeleteFunc(change, func(key string) bool { return Ref(key).Kind() != KindDisk })
+	for _, key := range append(remove, change...) {
+		switch ref := Ref(key); ref.Kind() {
+		case KindDisk, KindContainer:
+			all = append(all, DeclaredData{Type: string(ref.Kind()), Name: ref.Key()})
+		case KindVM:
+			all = append(all, DeclaredData{Guest: ref.Key(), Type: StoreGuestDisk})
+		}
+	}
+	return all
+}

@@ -139,10 +139,13 @@ func recoveryAccept(a *cmdutil.App) *cobra.Command {
 		Long: `Accept that held nodes lose the changes that the database lost. Each node then applies
 the database's declaration at once: it removes and changes what muster admin recovery show lists,
 without regard to the disruption budget. It keeps the guests that it claims. What must not
-run twice starts only once no other node may be running it.`,
+run twice starts only once no other node may be running it.
+
+If a node has data that the database does not know, you must type its module's name, or pass it
+with --abandon-data. The data then stays protected until you run muster module release.`,
 		Example: `  muster admin recovery accept web1 web2
   muster admin recovery accept --all`,
-		Annotations: trait.Set(trait.Destructive | trait.Disruptive),
+		Annotations: trait.Set(trait.Destructive | trait.Disruptive | trait.ImpactChecked),
 		PreRunE: func(_ *cobra.Command, refs []string) error {
 			if hasNames := len(refs) > 0; all == hasNames { // both, or neither
 				return cmdutil.Usagef("name the nodes, or use --all")
@@ -160,7 +163,11 @@ run twice starts only once no other node may be running it.`,
 			}
 			if len(held) > 0 {
 				change := cmdutil.Change{Action: "accept the rollback of " + api.Count(len(held), "node"), Impact: api.RollbackImpact(held...)}
-				if err := a.Send(c, change, func(ctx context.Context) error { return f.AcceptRollback(ctx, r) }); err != nil {
+				_, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (any, error) {
+					r.Confirm = change.Agreed.Modules
+					return nil, f.AcceptRollback(ctx, r)
+				})
+				if err != nil {
 					return err
 				}
 			}

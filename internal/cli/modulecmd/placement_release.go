@@ -34,12 +34,11 @@ You must type the module's name, or pass it with --abandon-data.`,
 		Example: `  muster module release db-1
   muster module release db --yes --abandon-data db`,
 		Annotations: trait.Set(trait.ImpactChecked | trait.Disruptive),
-		RunE: cmdutil.WithResolved(a, find.ModuleOrPlacement, func(c *cobra.Command, f cmdutil.Fleet, w find.Workload) error {
-			all, err := findDataToRelease(c.Context(), f, w)
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			all, r, err := findDataToRelease(c.Context(), f, args[0])
 			if err != nil {
 				return err
 			}
-			r := api.ReleaseDataRequest{Placement: w.Placement.ID}
 			module := all[0].Module
 			change := cmdutil.Change{Action: "release the data of " + api.ListData(all),
 				Request: func(ctx context.Context) error { return cmdutil.ErrorOf(f.ReleaseData(ctx, module, r)) },
@@ -58,7 +57,27 @@ You must type the module's name, or pass it with --abandon-data.`,
 
 // findDataToRelease returns the data that "muster module release" gives up: the data of one placement, or
 // all data that a module's ended placements have left behind. It returns an error if there is no such data.
-func findDataToRelease(ctx context.Context, f cmdutil.Fleet, w find.Workload) ([]api.PlacementData, error) {
+func findDataToRelease(ctx context.Context, f cmdutil.Fleet, ref string) (all []api.PlacementData, r api.ReleaseDataRequest, _ error) {
+	// Look at the data that is left behind first. After a restore, the database may not know its module or placement.
+	left, err := findLeftBehind(ctx, f, "", "")
+	if err != nil {
+		return nil, r, err
+	}
+	for _, d := range left {
+		if d.Placement == ref {
+			return []api.PlacementData{d}, api.ReleaseDataRequest{Placement: ref}, nil
+		}
+		if d.Module == ref {
+			all = append(all, d)
+		}
+	}
+	if len(all) > 0 {
+		return all, r, nil
+	}
+	w, err := find.ModuleOrPlacement(ctx, f, ref)
+	if err != nil {
+		return nil, r, err
+	}
 	if p := w.Placement; w.Module == "" { // the user named a placement
 		return []api.PlacementData{{
 			Placement: p.ID,
@@ -67,14 +86,7 @@ func findDataToRelease(ctx context.Context, f cmdutil.Fleet, w find.Workload) ([
 			Node:      p.NodeID,
 			NodeName:  api.NodeTitle(p.NodeID, p.Hostname, ""),
 			Ended:     p.Target != nil && p.Target.HasEnded(),
-		}}, nil
-	}
-	all, err := findLeftBehind(ctx, f, w.Module, "")
-	if err != nil {
-		return nil, err
-	}
-	if len(all) > 0 {
-		return all, nil
+		}}, api.ReleaseDataRequest{Placement: p.ID}, nil
 	}
 	var names []string
 	for _, p := range w.Placements {
@@ -84,7 +96,7 @@ func findDataToRelease(ctx context.Context, f cmdutil.Fleet, w find.Workload) ([
 	if len(names) > 0 {
 		err = cmdutil.WithHint(err, "to give up the data of an active placement, name it: "+display.Clean(api.ListSome(names)))
 	}
-	return nil, err
+	return nil, r, err
 }
 
 func printReleased(w io.Writer, r api.ReleasedData) {

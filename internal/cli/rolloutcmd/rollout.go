@@ -331,8 +331,8 @@ func rolloutUndo(a *cmdutil.App) *cobra.Command {
 		Long: `Abandon a module's latest rollout, even a completed one, and make the previous version
 the desired one. Another rollout then restores that version, within the disruption
 budget. Data is not restored, so check that the old version can read what the new one
-wrote. The command asks first if the old version would end most placements or abandon
-data, for example because it has fewer replicas.
+wrote. The placement rule stays as it is, so no placement is removed. The command asks
+first if the old version would abandon data.
 
 To return to any other version, use "muster module use".
 

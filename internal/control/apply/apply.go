@@ -91,7 +91,7 @@ func describeChange(before, after map[objectKey]object) (w planner.WhatIf) {
 	for _, key := range sortedObjectKeys(after) {
 		switch next := after[key].value.(type) {
 		case module.Module:
-			if old, _ := before[key].value.(module.Module); old.Version != next.Version {
+			if old, _ := before[key].value.(module.Module); !old.Equal(&next) {
 				w.AddModules = append(w.AddModules, next)
 			}
 		case api.NodeLabels:

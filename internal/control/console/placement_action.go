@@ -154,11 +154,13 @@ func placementButtons(r *request, d api.PlacementDetail) (all []button) {
 func leftBehindNotices(r *request, all []api.PlacementData) (notices []component) {
 	const maxNotices = 10
 	for _, d := range all[:min(len(all), maxNotices)] {
-		notices = append(notices, notice{
-			Tone:    display.Warning,
-			Text:    d.Summary() + ".",
-			Buttons: []button{r.button("placement-release", "id", d.Placement)},
-		})
+		n := notice{Tone: display.Warning, Text: d.Summary() + "."}
+		if d.Reported { // it has no placement for the dialog to show
+			n.Text += " To release it, run muster " + api.ReleaseCommand(d.Placement) + "."
+		} else {
+			n.Buttons = []button{r.button("placement-release", "id", d.Placement)}
+		}
+		notices = append(notices, n)
 	}
 	if more := len(all) - maxNotices; more > 0 {
 		notices = append(notices, notice{

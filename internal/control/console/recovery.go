@@ -155,7 +155,7 @@ var recoveryActions = []*action{{
 		d.Command = command("admin", "recovery", "accept", n.NodeID)
 		d.Done = "Accepted the rollback of " + d.Subject
 		d.Run = func(ctx context.Context) error {
-			return r.api.AcceptRollback(ctx, api.AcceptRollbackRequest{Nodes: []string{n.NodeID}})
+			return r.api.AcceptRollback(ctx, api.AcceptRollbackRequest{Nodes: []string{n.NodeID}, Confirm: d.confirmedModules(ctx)})
 		}
 		return nil
 	},

@@ -9,8 +9,10 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/planner"
 )
 
 // Audit actions for putting a node on hold because its agent has a declaration that the database lost,
@@ -358,7 +360,8 @@ func (s *Service) describeHold(from db.Querier, h hold) (api.HeldNode, error) {
 	for _, c := range commands {
 		n.Commands = append(n.Commands, c.Kind)
 	}
-	agentDigests, ok := s.OpenDigests(h.nodeID, h.digests)
+	described, ok := s.OpenDigests(h.nodeID, h.digests)
+	agentDigests := described.Digests
 	if !ok {
 		return n, nil
 	}
@@ -391,7 +394,7 @@ func (op Operations) SetLinkDigests(ctx context.Context, d api.DeclarationDigest
 		if !h.isHeld() {
 			return nil
 		}
-		if h.digests, err = t.SealJSON(d.Digests, store.DigestsOwner(op.by.NodeID)); err != nil {
+		if h.digests, err = t.SealJSON(d, store.DigestsOwner(op.by.NodeID)); err != nil {
 			return err
 		}
 		return h.save(t)
@@ -415,34 +418,20 @@ func findAcceptableHold(from db.Querier, nodeID string) (hold, error) {
 	return h, nil
 }
 
-// CheckHeld returns the error with which AcceptRollback would refuse the nodes, if any.
-func (s *Service) CheckHeld(ctx context.Context, nodeIDs []string) error {
-	return s.Read(ctx, "checking held nodes", func(r *db.ReadTx) error {
-		for _, id := range nodeIDs {
-			if _, err := findAcceptableHold(r, id); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-}
-
-// AcceptHolds allows held nodes to be rolled back to the declarations in the database.
-func (s *Service) AcceptHolds(ctx context.Context, now time.Time, by api.Caller, nodeIDs []string) error {
+// AcceptHolds allows held nodes to be rolled back to the declarations in the database. r must confirm the data that
+// this leaves behind. The nodes keep the given guests, so their data is not left behind.
+func (s *Service) AcceptHolds(ctx context.Context, now time.Time, by api.Caller, r api.AcceptRollbackRequest, kept ...planner.GuestClaim) error {
 	return s.Write(ctx, "accepting a rollback", now, by, func(t *store.Tx) error {
-		for _, id := range nodeIDs {
-			h, err := findAcceptableHold(t, id)
+		return planning.GuardAcceptance(t, r, kept, func(nodeID string) error {
+			h, err := findAcceptableHold(t, nodeID)
 			if err != nil {
 				return err
 			}
-			if h.accepted {
-				continue
+			if !h.accepted {
+				_, err = accept(t, h)
 			}
-			if _, err := accept(t, h); err != nil {
-				return err
-			}
-		}
-		return nil
+			return err
+		})
 	})
 }
 

@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/control/hardware"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/planner"
@@ -267,6 +268,14 @@ func erasureBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, alsoRe
 	case d.InService():
 		return "the agent has not confirmed that it stopped using the disk; " +
 			"wait until it is decommissioned, or repeat its removal with --erase", nil
+	}
+	_, target, err := t.Store.FindTargetBlueprint(t)
+	if err != nil {
+		return "", err
+	}
+	data := blueprint.LeftOn(target, m.Node.ID)
+	if i := slices.IndexFunc(data, func(o api.PlacementData) bool { return o.MayBeOn(d.Record.ID) && o.Reported }); i >= 0 {
+		return data[i].Summary() + "; to give it up, run muster " + api.ReleaseCommand(data[i].Placement), nil
 	}
 	pool, _, err := hardware.FindPool(t, m.Node.ID)
 	if err != nil {

@@ -234,7 +234,7 @@ func admitManualTarget(t *store.Tx, prev api.BlueprintTarget, b *api.Blueprint, 
 }
 
 // admitPlannedTarget checks that the planner may replace the target prev, whose blueprint is parent,
-// with b. While planning is stopped, the planner may only revoke access.
+// with b. While planning is stopped, the planner may only revoke access. It also carries out b's rollbacks.
 func admitPlannedTarget(t *store.Tx, prev api.BlueprintTarget, parent, b *api.Blueprint, onlyRevokes bool) error {
 	if !prev.Planning && !onlyRevokes {
 		p := api.Problemf(api.CodeConflict, "planning was stopped by %s: %s; the target stays %s",
@@ -242,7 +242,10 @@ func admitPlannedTarget(t *store.Tx, prev api.BlueprintTarget, parent, b *api.Bl
 		p.State = prev.ID
 		return p
 	}
-	return checkSecretVersionsExist(t, parent, b)
+	if err := checkSecretVersionsExist(t, parent, b); err != nil {
+		return err
+	}
+	return reviewRollbacks(t, parent, b)
 }
 
 // replaceTarget stores b as the successor of the target prev, and updates the placements, moves and

@@ -1,6 +1,7 @@
 package planning
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -58,19 +59,23 @@ func abandonData(t *store.Tx, all []blueprint.Abandonment) error {
 	}
 	// Do not use FindTargetBlueprint, which caches its result. This transaction may itself have written
 	// the target blueprint, and an uncommitted blueprint must not get into the cache.
-	parent, err := t.Store.FindBlueprint(t, prev.ID)
-	if err != nil {
-		return err
+	var parent *api.Blueprint
+	if prev.ID != "" { // a database from before the first module has no target
+		stored, err := t.Store.FindBlueprint(t, prev.ID)
+		if err != nil {
+			return err
+		}
+		parent = &stored.Blueprint
 	}
 	id, err := t.Store.NewUUID(t.Now.UnixMilli())
 	if err != nil {
 		return err
 	}
-	b, report := blueprint.Abandon(&parent.Blueprint, id, t.Now, all)
+	b, report := blueprint.Abandon(cmp.Or(parent, new(api.Blueprint)), id, t.Now, all)
 	if len(report.Done) < len(all) {
 		return api.Problemf(api.CodeConflict, "nothing was changed: the placements changed while their data was being given up; try again")
 	}
-	encoded, err := encodeBlueprint(t, &parent.Blueprint, &b, report)
+	encoded, err := encodeBlueprint(t, parent, &b, report)
 	if err != nil {
 		return err
 	}
@@ -87,7 +92,7 @@ func abandonData(t *store.Tx, all []blueprint.Abandonment) error {
 			return err
 		}
 	}
-	_, _, err = putTarget(t, prev, &parent.Blueprint, encoded)
+	_, _, err = putTarget(t, prev, parent, encoded)
 	return err
 }
 
@@ -100,6 +105,39 @@ SELECT disk_id, TRUE FROM disks WHERE state <> 'decommissioned' AND policy <> 'e
 func findLostHardware(t *store.Tx) (isLost func(id string) bool, err error) {
 	kept, err := db.Map[string, bool](t, keptHardwareQuery)
 	return func(id string) bool { return !kept[id] }, err
+}
+
+// GuardAcceptance calls accept for each of the held nodes in r, as a reviewed change. r must confirm the data that those
+// nodes report and their declarations lack, except for that of the kept guests. The target blueprint then lists the
+// data as left behind.
+func GuardAcceptance(t *store.Tx, r api.AcceptRollbackRequest, kept []planner.GuestClaim, accept func(nodeID string) error) error {
+	var left []api.PlacementData
+	review, err := ReviewChange(t, func() error {
+		for _, id := range r.Nodes {
+			data, err := t.Store.FindHeldData(t, id)
+			if err != nil {
+				return err
+			}
+			left = append(left, slices.DeleteFunc(data, func(d api.PlacementData) bool {
+				return slices.ContainsFunc(kept, func(c planner.GuestClaim) bool { return c.Node == id && c.Guest == d.Name })
+			})...)
+			if err := accept(id); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	review.Impacts = planner.WithAbandoned(review.Impacts, left)
+	for _, d := range left {
+		if d.Placement, err = t.Store.NewUUID(t.Now.UnixMilli()); err != nil {
+			return err
+		}
+		review.abandoned = append(review.abandoned, blueprint.Abandonment{PlacementData: d, Record: true})
+	}
+	return Accept(t, review, r.Confirm)
 }
 
 // checkLoss refuses to treat the given nodes or disks as lost if one of them still works and has the
@@ -155,7 +193,11 @@ func CheckNoData(t *store.Tx, operation, nodeID, disk string) error {
 	if err != nil {
 		return err
 	}
-	protected := blueprint.ProtectedData(b, nodeID, disk)
+	held, err := t.Store.FindHeldData(t, nodeID)
+	if err != nil {
+		return err
+	}
+	protected := append(blueprint.ProtectedData(b, nodeID, disk), blueprint.DataOn(held, disk)...)
 	if len(protected) == 0 {
 		return nil
 	}

@@ -250,12 +250,9 @@ func assumeUndo(ctx context.Context, t *store.Tx, r api.Rollout) error {
 		return nil
 	}
 	if r.Kind == api.RolloutModule {
-		v := api.ModuleVersion{Name: r.Module, Version: r.From.Version}
-		if err := loadModuleDocument(t, &v); err != nil {
-			return err
-		}
+		v, err := findRestoredVersion(t, r)
 		assumeVersion(ctx, v)
-		return nil
+		return err
 	}
 	// Undoing a reboot rollout reboots the nodes whose image it changed. That does not wait for maintenance
 	// windows, so preview it with the zero WindowStatus, which means that no windows are configured.

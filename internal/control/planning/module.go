@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -19,7 +18,7 @@ import (
 )
 
 // Module documents can be large, so listings omit them.
-const selectModuleSummaries = `SELECT name, version, place, desired, added_at, added_by FROM modules `
+const selectModuleSummaries = `SELECT name, version, place, kept_rule, desired, added_at, added_by FROM modules `
 
 var (
 	moduleList = db.DefineList(&db.List{Name: "modules/list", Key: []db.Key{db.TextKey("name")},
@@ -27,13 +26,13 @@ var (
 	modulesByNameQuery = db.Define("modules/named", selectModuleSummaries+`WHERE name = $1 ORDER BY version DESC`)
 	moduleVersionList  = db.DefineList(&db.List{Name: "modules/versions", Key: []db.Key{db.TextKey("name"), db.IntKey("version")},
 		Descending: true, Select: store.SelectModules})
-	moduleVersionQuery = db.Define("modules/version", store.SelectModules+`WHERE name = $1 AND version = $2`)
+	moduleVersionQuery = db.Define("modules/version", `SELECT NULLIF(document, '') AS document FROM modules WHERE name = $1 AND version = $2`)
 	desiredModuleQuery = db.Define("modules/desired-named", store.SelectModules+`WHERE name = $1 AND desired`)
 	addModuleQuery     = db.Define("modules/add", `
 INSERT INTO modules (name, version, document, place, desired, added_at, added_by)
 VALUES ($1, $2, $3, $4, $5, $6, $7)`)
-	clearDesiredQuery = db.Define("modules/clear-desired", `UPDATE modules SET desired = false WHERE name = $1 AND desired`)
-	setDesiredQuery   = db.Define("modules/set-desired", `UPDATE modules SET desired = true WHERE name = $1 AND version = $2`)
+	clearDesiredQuery = db.Define("modules/clear-desired", `UPDATE modules SET desired = false, kept_rule = NULL WHERE name = $1 AND desired`)
+	setDesiredQuery   = db.Define("modules/set-desired", `UPDATE modules SET desired = true, kept_rule = NULLIF($3, 'null') WHERE name = $1 AND version = $2`)
 )
 
 // Audit actions for modules.
@@ -43,8 +42,8 @@ const (
 	ActionRemoveModule     = "remove_module"
 )
 
-// loadModuleDocument sets v.Document to the stored definition of the module version that v names. It
-// leaves v unchanged if that version does not exist.
+// loadModuleDocument sets v.Document to the stored definition of the module version that v names, with
+// v.KeptRule if that is set. It leaves v unchanged if that version does not exist.
 func loadModuleDocument(from db.Querier, v *api.ModuleVersion) error {
 	all, err := store.FindModules(from, moduleVersionQuery, v.Name, v.Version)
 	if err != nil {
@@ -52,6 +51,9 @@ func loadModuleDocument(from db.Querier, v *api.ModuleVersion) error {
 	}
 	if len(all) == 1 {
 		v.Document = all[0].Document
+	}
+	if v.Document != nil && v.KeptRule != nil {
+		v.Document.Place = *v.KeptRule
 	}
 	return nil
 }
@@ -103,6 +105,18 @@ func storeModule(t *store.Tx, m module.Module) (v api.ModuleVersion, wasRemoved 
 	if err != nil {
 		return v, false, err
 	}
+	// The original definition of a version that a rollback has restored selects that version with its own
+	// rule. A new version would grant again the access that the failed version revoked.
+	if i := slices.IndexFunc(all, func(o api.ModuleVersion) bool { return o.KeptRule != nil }); i >= 0 {
+		all[i].KeptRule = nil
+		if err := loadModuleDocument(t, &all[i]); err != nil {
+			return v, false, err
+		}
+		if isDesired(m, all[i:i+1]) {
+			all[i].Place = m.Place.String()
+			return all[i], false, nil
+		}
+	}
 	if i := duplicateCandidate(m, all); i >= 0 {
 		if err := loadModuleDocument(t, &all[i]); err != nil {
 			return v, false, err
@@ -132,6 +146,9 @@ func deployModule(t *store.Tx, v *api.ModuleVersion, wasRemoved bool, confirmedM
 		return err
 	}
 	v.Notes, err = deploymentNotes(t, v.Document, wasRemoved)
+	if v.KeptRule != nil {
+		v.Notes = append(v.Notes, "it keeps the placement rule from before the rollback ("+v.Place+"); to change that, apply a definition")
+	}
 	return err
 }
 
@@ -265,14 +282,15 @@ func putModule(t *store.Tx, m module.Module) (v api.ModuleVersion, err error) {
 
 // setDesiredModule makes v the only desired version of its module.
 func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
-	from, err := desiredVersion(t, v.Name)
+	current, err := findDesiredModule(t, v.Name)
 	if err != nil {
 		return err
 	}
 	v.Desired = true
-	if from == v.Version {
+	if current.Equal(v.Document) {
 		return nil
 	}
+	from := current.Version
 	if err := generateSecrets(t, v.Document.GenerateSecrets); err != nil {
 		return err
 	}
@@ -284,7 +302,11 @@ func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
 			return err
 		}
 	}
-	if err := t.UpdateOne(setDesiredQuery, v.Name, v.Version); err != nil {
+	rule, err := json.Marshal(v.KeptRule)
+	if err != nil {
+		return err
+	}
+	if err := t.UpdateOne(setDesiredQuery, v.Name, v.Version, string(rule)); err != nil {
 		return err
 	}
 	_, err = t.Audit(actionSetDesiredModule, "module/"+v.Name, db.Detail{"from": from, "to": v.Version})
@@ -456,21 +478,4 @@ func (s *Service) DesiredModules(ctx context.Context) (all []module.Module, err 
 		return err
 	})
 	return all, err
-}
-
-// restoreDesiredModule makes an older version desired again. It fails if that version's dependencies would
-// form a cycle with those of the other desired modules, which may have changed since it was last desired.
-func restoreDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
-	all, err := store.FindModules(t, store.DesiredModulesQuery)
-	if err != nil {
-		return err
-	}
-	var desired []module.Module
-	for _, other := range all {
-		desired = append(desired, *other.Document)
-	}
-	if cycle := module.FindCycle(v.Document, desired); cycle != nil {
-		return api.Invalid("after", "dependency cycle: %s; remove one of the dependencies", strings.Join(cycle, " after "))
-	}
-	return setDesiredModule(t, v)
 }

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -48,8 +49,9 @@ SELECT node_id, max(generation) FROM declarations WHERE %s GROUP BY node_id`)
 SELECT n.node_id, c.since FROM conditions c JOIN nodes n ON n.server_uuid = c.server_uuid
 WHERE n.state <> 'decommissioned' AND `+store.IsOpenCritical+`
  AND n.server_uuid NOT IN (`+store.SelectFirstBootWaits+`)`)
-	desiredVersionsQuery = db.Define("fleet/desired-versions", `SELECT name, version FROM modules WHERE desired`)
-	anyLeavingDiskQuery  = db.Define("fleet/leaving-disk", `
+	desiredVersionsQuery = db.Define("fleet/desired-versions", `
+SELECT name, CAST(version AS text) || COALESCE(kept_rule, '') FROM modules WHERE desired`)
+	anyLeavingDiskQuery = db.Define("fleet/leaving-disk", `
 SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
 	anyOwnChangeQuery    = db.Define("fleet/own-change", `SELECT 1 FROM own_declarations WHERE rollout IS NOT NULL LIMIT 1`)
 	firstAuditEntryQuery = db.Define("audit/first", `SELECT hash FROM (`+db.SelectWithExcerpts(`seq = 1`)+`) given`)
@@ -117,6 +119,8 @@ type FleetNode struct {
 // the tables with rows for every node, it reads only the rows of the nodes that were written to, and it
 // decodes only the agent reports that have changed. It is not safe for concurrent use.
 type FleetReader struct {
+	versions map[string]string // the result of desiredVersionsQuery when last.Modules was read
+
 	s     *Service
 	cache map[string]*nodeCache   // keyed by node ID
 	disks map[string]api.NodeDisk // keyed by disk ID
@@ -288,16 +292,16 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 }
 
 // readModules returns the desired module versions. A stored version never changes, so their documents are
-// read only if other versions are desired than at the last read. b is the target blueprint, or nil.
+// read only if other versions or kept rules are desired than at the last read. b is the target blueprint, or nil.
 func (f *FleetReader) readModules(r *db.ReadTx, b *api.Blueprint, writes db.Writes) (all []module.Module, err error) {
-	versions, err := db.Map[string, int64](r, desiredVersionsQuery)
+	versions, err := db.Map[string, string](r, desiredVersionsQuery)
 	if err != nil {
 		return nil, err
 	}
-	isReplaced := func(m module.Module) bool { return versions[m.Name] != m.Version }
-	if !writes.Unknown && len(versions) == len(f.last.Modules) && !slices.ContainsFunc(f.last.Modules, isReplaced) {
+	if !writes.Unknown && len(versions) == len(f.last.Modules) && maps.Equal(versions, f.versions) {
 		return f.last.Modules, nil
 	}
+	f.versions = versions
 	desired, err := store.FindModules(r, store.DesiredModulesQuery)
 	for _, v := range desired {
 		m := *v.Document

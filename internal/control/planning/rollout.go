@@ -3,8 +3,6 @@ package planning
 import (
 	"context"
 	"encoding/json"
-	"errors"
-	"fmt"
 	"reflect"
 	"slices"
 
@@ -262,57 +260,6 @@ func desiredVersion(from db.Querier, name string) (int64, error) {
 		return all[i].Version, nil
 	}
 	return 0, nil
-}
-
-// restoreDesiredVersion makes the module version from before rollout r the desired version again. It does
-// nothing if there was no such version, or if an operator has chosen another version since. If the version
-// cannot be restored, it returns a conflict that haltRefusedRollback recognizes.
-func restoreDesiredVersion(t *store.Tx, r api.Rollout) error {
-	desired, err := desiredVersion(t, r.Module)
-	if err != nil {
-		return err
-	}
-	if desired != r.To.Version || r.From.Version == 0 {
-		return nil
-	}
-	v := api.ModuleVersion{Name: r.Module, Version: r.From.Version}
-	if err := loadModuleDocument(t, &v); err != nil {
-		return err
-	}
-	if v.Document == nil {
-		err = api.Problemf(api.CodeNotFound, "it is not stored")
-	} else {
-		err = restoreDesiredModule(t, &v)
-	}
-	if cause, isProblem := errors.AsType[*api.Problem](err); isProblem {
-		p := api.Problemf(api.CodeConflict, "cannot return module %s to version %d: %v", r.Module, r.From.Version, cause)
-		p.State = refusedRollbackPrefix + r.ID
-		return p
-	}
-	return err
-}
-
-// refusedRollbackPrefix marks the error with which restoreDesiredVersion refuses a rollback. The error's
-// State field is this prefix followed by the rollout's ID.
-const refusedRollbackPrefix = "rollout/"
-
-// haltRefusedRollback reports whether err refuses a rollback that b contains, for example because a secret
-// of the old version was deleted. If so, it changes that rollout in b to halted, so that b can be stored.
-// Otherwise every later plan would be rejected for the same reason.
-func haltRefusedRollback(b *api.Blueprint, err error) bool {
-	var p *api.Problem
-	if !errors.As(err, &p) {
-		return false
-	}
-	for i, r := range b.Rollouts {
-		if p.State == refusedRollbackPrefix+r.ID && r.State == api.RolloutRolledBack {
-			r.State, r.Reason = api.RolloutHalted, fmt.Sprintf("%s; %s", r.Reason, p.Detail)
-			b.Rollouts = slices.Clone(b.Rollouts)
-			b.Rollouts[i] = r
-			return true
-		}
-	}
-	return false
 }
 
 func findRollouts(from db.Querier, q *db.Query, args ...any) ([]api.Rollout, error) {

@@ -148,8 +148,12 @@ func (op Operations) UndoRollout(ctx context.Context, ref string, r api.RolloutR
 
 // SaveUndo abandons a rollout. For a module's version, it makes the previous version the desired one.
 func (s *Service) SaveUndo(ctx context.Context, now time.Time, by api.Caller, ref string, req api.RolloutRequest) (api.Rollout, error) {
+	in, _, err := s.ReadInput(ctx, false)
+	if err != nil {
+		return api.Rollout{}, err
+	}
 	return s.transitionRollout(ctx, now, by, ref, rolloutTransition{
-		event: lifecycle.UndoRollout, verb: "undo", past: "undone", reason: req.Reason, confirm: req.Confirm,
+		event: lifecycle.UndoRollout, verb: "undo", past: "undone", reason: req.Reason, confirm: req.Confirm, fleet: in,
 	})
 }
 
@@ -163,6 +167,8 @@ type rolloutTransition struct {
 	override      Override // what ignoring the disruption budget would do, and the operator's confirmation of that
 	ignoreWindows bool
 	accept        []string // the DifferenceCode of each node whose lost services the operator accepts; see acceptDifferences
+
+	fleet planner.Input // for an undo, shows whether the nodes can take the earlier version
 }
 
 // transitionRollout applies an operator's request to pause, resume or undo the rollout that ref names, and
@@ -296,11 +302,11 @@ func hasRetries(b *api.Blueprint, r api.Rollout) bool {
 
 // checkUndo returns a conflict unless a module rollout has a version to return to.
 func (c rolloutTransition) checkUndo(t *store.Tx, r api.Rollout) error {
-	desired, err := desiredVersion(t, r.Module)
+	failed, err := findDesiredModule(t, r.Module)
 	switch {
 	case err != nil:
 		return err
-	case desired != r.To.Version:
+	case failed.Version != r.To.Version:
 		return c.refuse(r, "that version is no longer desired; see muster module show %s", r.Module)
 	case r.From.Version == 0:
 		return c.refuse(r, "no earlier version was rolled out completely; "+
@@ -309,6 +315,18 @@ func (c rolloutTransition) checkUndo(t *store.Tx, r api.Rollout) error {
 		return c.refuse(r, "it already returns to the last good version; select another with muster module use %s VERSION", r.Module)
 	case r.From.Version == r.To.Version:
 		return c.refuse(r, "only a secret changed; set the previous value again with muster secret set")
+	}
+	v, err := findRestoredVersion(t, r)
+	if err != nil {
+		return err
+	}
+	failed.Version = v.Version // to compare the rest
+	if v.KeptRule != nil && failed.Equal(v.Document) {
+		return c.refuse(r, "only the placement rule changed, which an undo leaves alone; "+
+			"to return to the earlier rule, run muster module use %s %d", r.Module, r.From.Version)
+	}
+	if reason := planner.RollbackBlocker(c.fleet, v.Document); reason != "" {
+		return refuseRollback(r, reason+"; correct that, or add a new version")
 	}
 	return nil
 }

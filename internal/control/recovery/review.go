@@ -3,6 +3,7 @@ package recovery
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -57,11 +58,7 @@ func (s *Service) readGuestClaims(ctx context.Context) (planner.Input, []planner
 // acceptGuestClaims stores a new target blueprint that places on the given nodes the virtual machines
 // (guests) that they report having. Call it before the nodes receive declarations again after a restore,
 // or those declarations would remove the guests.
-func (op Operations) acceptGuestClaims(ctx context.Context, nodeIDs []string) error {
-	in, claims, err := op.readGuestClaims(ctx)
-	if err != nil {
-		return err
-	}
+func (op Operations) acceptGuestClaims(ctx context.Context, in planner.Input, claims []planner.GuestClaim, nodeIDs []string) error {
 	claims = slices.DeleteFunc(claims, func(c planner.GuestClaim) bool { return !slices.Contains(nodeIDs, c.Node) })
 	if len(claims) == 0 {
 		return nil
@@ -83,7 +80,7 @@ func (op Operations) acceptGuestClaims(ctx context.Context, nodeIDs []string) er
 				api.ShortID(c.Node), c.Guest, cmp.Or(c.Doubt, strings.Join(violations, "; "), "see muster rollout plan"))
 		}
 	}
-	_, err = op.planning.AdvanceTarget(ctx, op.Now(), op.by, &b, report, time.Time{})
+	_, err := op.planning.AdvanceTarget(ctx, op.Now(), op.by, &b, report, time.Time{})
 	return err
 }
 
@@ -109,11 +106,15 @@ func (op Operations) AcceptRollback(ctx context.Context, r api.AcceptRollbackReq
 		return api.Problemf(api.CodeConflict, "cannot accept a rollback in recovery mode, because the planner has not yet updated the declarations; "+
 			"run muster admin recovery resume first, which releases no node that differs")
 	}
-	// The next steps commit changes of their own, so a refusal has to come first.
-	if err := op.delivery.CheckHeld(ctx, r.Nodes); err != nil {
+	in, claims, err := op.readGuestClaims(ctx)
+	if err != nil {
 		return err
 	}
-	if err := op.acceptGuestClaims(ctx, r.Nodes); err != nil {
+	// The next steps commit changes of their own, so a refusal has to come first.
+	if err := op.delivery.AcceptHolds(api.WithDryRun(ctx), op.Now(), op.by, r, claims...); !errors.Is(err, api.ErrDryRun) {
+		return err
+	}
+	if err := op.acceptGuestClaims(ctx, in, slices.Clone(claims), r.Nodes); err != nil {
 		return err
 	}
 	// Recovery mode has repeated the revocations that the database lost. Run the planner before releasing the
@@ -127,5 +128,5 @@ func (op Operations) AcceptRollback(ctx context.Context, r api.AcceptRollbackReq
 			return err
 		}
 	}
-	return op.delivery.AcceptHolds(ctx, op.Now(), op.by, r.Nodes)
+	return op.delivery.AcceptHolds(ctx, op.Now(), op.by, r, claims...)
 }

@@ -1,10 +1,14 @@
 package store
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"slices"
+	"strings"
 
+	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/domain/blueprint"
@@ -17,6 +21,8 @@ SELECT h.node_id, h.baseline, h.generation, h.accepted, h.digests, n.state = 'de
 FROM node_holds h
 JOIN nodes n ON n.node_id = h.node_id
 WHERE h.restored`)
+	heldDigestsQuery = db.Define("node-holds/digests",
+		`SELECT restored, digests FROM node_holds WHERE node_id = $1 AND generation >= 0 AND NOT accepted`)
 	unsettledHoldQuery = db.Define("node-holds/unsettled",
 		`SELECT 1 FROM node_holds WHERE node_id = $1 AND (`+IsUnsettledHold+`)`)
 )
@@ -39,13 +45,16 @@ func DigestsOwner(nodeID string) string { return "digests " + nodeID }
 // OpenDigests decrypts the digests by which a node's agent has described the resources of a declaration
 // that the database may have lost. It reports false if the agent has not sent the digests, or if the
 // master key that encrypted them is lost.
-func (s *Store) OpenDigests(nodeID string, sealed []byte) (digests map[string]string, ok bool) {
+func (s *Store) OpenDigests(nodeID string, sealed []byte) (d api.DeclarationDigests, ok bool) {
 	text, err := s.Vault.Open(sealed, DigestsOwner(nodeID))
 	if err != nil {
-		return nil, false
+		return d, false
 	}
-	err = json.Unmarshal(text, &digests)
-	return digests, err == nil
+	err = json.Unmarshal(text, &d)
+	if d.Digests == nil { // version 0.1.0 stored the digests alone
+		err = json.Unmarshal(text, &d.Digests)
+	}
+	return d, err == nil
 }
 
 // FindLostStates returns, by node ID, the workloads that each node may be running unknown to a database
@@ -76,14 +85,19 @@ func (s *Store) FindLostStates(from db.Querier) (map[string]blueprint.LostState,
 				continue
 			}
 		}
-		digests, described := s.OpenDigests(r.NodeID, r.Digests)
+		reported, described := s.OpenDigests(r.NodeID, r.Digests)
 		lost := blueprint.LostState{Accepted: r.Accepted, Released: r.Accepted && r.Generation < 0}
 		// An agent that has forgotten its declaration reports generation 0, although its workloads may
 		// still run. Once the hold is released, the last reported generation is in Baseline instead.
 		forgotDeclaration := r.Generation == 0 || (lost.Released && r.Baseline == 0)
 		lost.Unknown = !described || forgotDeclaration
 		if described {
-			if lost.Workloads, err = s.findLostWorkloads(from, r.NodeID, digests, forgotDeclaration); err != nil {
+			if lost.Workloads, err = s.findLostWorkloads(from, r.NodeID, reported.Digests, forgotDeclaration); err != nil {
+				return nil, err
+			}
+		}
+		if described && !r.Accepted {
+			if lost.Data, err = s.findUndeclaredData(from, r.NodeID, reported); err != nil {
 				return nil, err
 			}
 		}
@@ -124,4 +138,64 @@ func (s *Store) findLostWorkloads(from db.Querier, nodeID string, digests map[st
 		return nil, err
 	}
 	return slices.DeleteFunc(refs, func(ref resource.Ref) bool { return own.Find(ref) != nil }), nil
+}
+
+// FindHeldData returns the data that a held node reports, and that its declaration in the database would
+// leave behind. It returns nil if the node is not held.
+func (s *Store) FindHeldData(from db.Querier, nodeID string) ([]api.PlacementData, error) {
+	var restored bool
+	var sealed []byte
+	if _, err := from.Get(heldDigestsQuery, []any{nodeID}, &restored, &sealed); err != nil {
+		return nil, err
+	}
+	reported, described := s.OpenDigests(nodeID, sealed)
+	if !described && !restored {
+		return nil, nil
+	}
+	if !described {
+		reported.Data = []resource.DeclaredData{{Type: resource.StoreDisk, Name: "or other data that the agent has not described"}}
+	}
+	return s.findUndeclaredData(from, nodeID, reported)
+}
+
+// findUndeclaredData returns the data in a node's report that the node's declaration in the database does not keep.
+func (s *Store) findUndeclaredData(from db.Querier, nodeID string, reported api.DeclarationDigests) (all []api.PlacementData, _ error) {
+	row, err := s.FindDeclaration(from, nodeID)
+	if err != nil && !errors.Is(err, ErrUndecryptable) { // a declaration that cannot be read keeps nothing
+		return nil, err
+	}
+	node, err := FindNodeByID(from, nodeID)
+	if err != nil {
+		return nil, err
+	}
+	disks, err := FindNodeDisks(from, nodeID)
+	if err != nil {
+		return nil, err
+	}
+	if reported.Data == nil {
+		reported.Data = resource.PossibleData(reported.Digests, row.Declaration)
+	}
+	kept := row.Declaration.Data()
+	for _, d := range reported.Data {
+		if slices.Contains(kept, d) {
+			continue
+		}
+		data := api.PlacementData{Name: cmp.Or(d.Guest, strings.TrimSpace(d.Type+" "+d.Name)), Module: d.Module,
+			Node: nodeID, NodeName: node.Title(), Ended: true, Reported: true}
+		if !module.IsName(d.Module) { // the name becomes part of commands, and the node is not trusted
+			data.Module = api.OwnImpactPrefix + cmp.Or(node.Hostname, nodeID)
+		}
+		if d.Type == resource.StoreDisk {
+			// A disk that was adopted after the backup has no record by which it could be protected alone.
+			record := blueprint.RecordOf(&resource.DataDisk{Identity: d.Name}, disks)
+			data.AnyDisk = record == nil || record.State != api.DiskInService
+			if !data.AnyDisk {
+				data.Disk = record.ID
+			}
+		}
+		if !slices.Contains(all, data) {
+			all = append(all, data)
+		}
+	}
+	return all, nil
 }

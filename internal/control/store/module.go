@@ -10,7 +10,7 @@ import (
 )
 
 // SelectModules selects module versions with their documents.
-const SelectModules = `SELECT name, version, NULLIF(document, '') AS document, place, desired, added_at, added_by FROM modules `
+const SelectModules = `SELECT name, version, NULLIF(document, '') AS document, place, kept_rule, desired, added_at, added_by FROM modules `
 
 var DesiredModulesQuery = db.Define("modules/desired", SelectModules+`WHERE desired ORDER BY name`)
 
@@ -23,6 +23,12 @@ func FindModules(from db.Querier, q *db.Query, args ...any) ([]api.ModuleVersion
 func ScanModule(scan db.Scan) (v api.ModuleVersion, err error) {
 	if err := scan(db.Fields(&v)); err != nil {
 		return v, fmt.Errorf("module %s version %d: %w", v.Name, v.Version, err)
+	}
+	if v.KeptRule != nil {
+		v.Place = v.KeptRule.String()
+		if v.Document != nil {
+			v.Document.Place = *v.KeptRule
+		}
 	}
 	return v, nil
 }

@@ -52,6 +52,7 @@ var exceptions = map[field]limit{
 	fieldOf[resource.Line]("Reason"):   {text: maxReason},
 
 	fieldOf[api.DeclarationDigests]("Digests"):     {text: maxRef, items: 2 * resource.MaxResources, name: true},
+	fieldOf[api.DeclarationDigests]("Data"):        {items: resource.MaxResources},
 	fieldOf[api.ErasureFailure]("Message"):         {text: maxReason},
 	fieldOf[api.Hardware]("Settings"):              {verbatim: true},
 	fieldOf[api.LinkPoll]("Erasing"):               {text: 4096},

@@ -24,6 +24,7 @@ func LeftBehind(nodes ...api.BlueprintNode) (all []api.PlacementData) {
 				all = append(all, DataOf(&nodes[i], p))
 			}
 		}
+		all = append(all, nodes[i].ReportedData...)
 	}
 	return all
 }
@@ -69,7 +70,12 @@ func ProtectedData(b *api.Blueprint, nodeID, disk string) (all []api.PlacementDa
 			all = append(all, DataOf(n, p))
 		}
 	}
-	return all
+	return append(all, DataOn(n.ReportedData, disk)...)
+}
+
+// DataOn returns a copy of the data that may be on the given disk, or of all the data if disk is "".
+func DataOn(all []api.PlacementData, disk string) []api.PlacementData {
+	return slices.DeleteFunc(slices.Clone(all), func(d api.PlacementData) bool { return disk != "" && !d.MayBeOn(disk) })
 }
 
 // FindNode returns a node's part of b, or nil. b may be nil.
@@ -77,14 +83,14 @@ func FindNode(b *api.Blueprint, id string) *api.BlueprintNode {
 	if b == nil {
 		return nil
 	}
-	i, found := slices.BinarySearchFunc(b.Nodes, id, func(n api.BlueprintNode, id string) int {
-		return strings.Compare(n.ID, id)
-	})
+	i, found := slices.BinarySearchFunc(b.Nodes, id, compareNodeID)
 	if !found {
 		return nil
 	}
 	return &b.Nodes[i]
 }
+
+func compareNodeID(n api.BlueprintNode, id string) int { return strings.Compare(n.ID, id) }
 
 // VersionIn returns the module version that p runs, or nil if b does not have it.
 func VersionIn(b *api.Blueprint, p *api.BlueprintPlacement) *module.Module {
@@ -123,6 +129,8 @@ type Abandonment struct {
 	Path bool
 	// Drops names an example of the data that Version or Path gives up.
 	Drops string
+	// Record is set if the data is reported by a node that an admin accepts, and becomes listed as left behind.
+	Record bool
 }
 
 // Abandon returns a successor of the target blueprint, with the given ID and creation time, that records
@@ -134,6 +142,10 @@ func Abandon(target *api.Blueprint, id string, now time.Time, decisions []Abando
 	b.CreatedAt, b.Reason = now, "data is given up"
 	b.Nodes = slices.Clone(b.Nodes)
 	for _, a := range decisions {
+		if a.Reported {
+			report.Done = append(report.Done, abandonReported(&b, a))
+			continue
+		}
 		n := FindNode(&b, a.Node)
 		if n == nil {
 			continue
@@ -164,6 +176,20 @@ func Abandon(target *api.Blueprint, id string, now time.Time, decisions []Abando
 			Text: "the data of " + a.Title() + " is " + what})
 	}
 	return b, report
+}
+
+// abandonReported adds a's data to its node's ReportedData in b or releases it, and returns the line for the report.
+func abandonReported(b *api.Blueprint, a Abandonment) api.PlanLine {
+	i, found := slices.BinarySearchFunc(b.Nodes, a.Node, compareNodeID)
+	if !found { // nothing was planned before the backup
+		b.Nodes = slices.Insert(b.Nodes, i, api.BlueprintNode{ID: a.Node, State: api.NodeInitializing})
+	}
+	n, what := &b.Nodes[i], "released"
+	n.ReportedData = slices.DeleteFunc(slices.Clone(n.ReportedData), func(d api.PlacementData) bool { return d == a.PlacementData })
+	if a.Record {
+		n.ReportedData, what = append(n.ReportedData, a.PlacementData), "left behind"
+	}
+	return api.PlanLine{Node: n.ID, Module: a.Module, Text: "the data of " + a.Title() + " is " + what}
 }
 
 // DataGivenUp returns the placements' data that the old blueprint protects, and that the next blueprint

@@ -18,6 +18,8 @@ type LostState struct {
 	// Workloads are the workloads that the agent reports as running, except for those declared directly
 	// on the node instead of by a module.
 	Workloads []resource.Ref
+	// Data is the data that the agent reports and the node's declaration lacks, until an admin accepts the node.
+	Data []api.PlacementData
 	// Unknown means that the node may be running anything else as well.
 	Unknown bool
 	// Accepted means that an admin has accepted the restored state for this node. Released means that,

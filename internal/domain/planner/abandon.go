@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -115,6 +116,15 @@ func movedByLabels(pl *api.BlueprintPlacement, m *module.Module, before, after *
 // only the data that was left behind.
 func Releasable(in Input, name string, request api.ReleaseDataRequest) (all []blueprint.Abandonment) {
 	p := loadPlan(&in, newInvalidDeclarations())
+	for i := range p.nodes {
+		for _, d := range blueprint.DataOn(p.nodes[i].planned.ReportedData, request.Disk) {
+			isOnDisksNode := request.Disk == "" || p.nodes[i].disk(request.Disk) != nil
+			isSelected := cmp.Or(request.Placement, d.Placement) == d.Placement && cmp.Or(request.Node, d.Node) == d.Node
+			if d.Module == name && isSelected && isOnDisksNode {
+				all = append(all, blueprint.Abandonment{PlacementData: d})
+			}
+		}
+	}
 	mod := p.moduleState(name)
 	surplus := p.countSurplus(mod)
 	for _, r := range mod.placements {

@@ -3,6 +3,7 @@ package planner
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -186,6 +187,9 @@ func (n *node) shortage(oldDemand, need module.Capacity) rejection {
 // capacityShortfall returns why a new placement of m does not fit on the node, or nil if it does. It
 // checks free capacity, conflicts, ports and disks. The caller must have called computeCapacity.
 func (p *plan) capacityShortfall(n *node, m *module.Module) rejection {
+	if slices.ContainsFunc(n.planned.ReportedData, func(d api.PlacementData) bool { return d.Module == m.Name && d.Disk == "" }) {
+		return holdsStaleData // the placement would find that data; diskHolder protects the data on disks
+	}
 	if reason := n.shortage(module.Capacity{}, m.Demand()); reason != nil {
 		return reason
 	}

@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -188,6 +189,15 @@ func (p *plan) retainedBlocker(n *node, disk string) (first string) {
 			}
 		}
 	}
+	if d := n.disk(disk); d != nil && d.Policy == api.DiskPolicyExpunged {
+		return first
+	}
+	for _, d := range blueprint.DataOn(n.planned.ReportedData, disk) {
+		about := subject{node: d.Node, disk: disk, reason: api.PlanRetainedData}
+		p.reportNeed(about, api.AttentionDataWaiting, api.ReleaseCommand(d.Placement),
+			dataNeedsRelease, d.Name, n.title(), "the data that "+d.Module+" left blocks a removal")
+		first = cmp.Or(first, "it has data that "+d.Module+" left behind")
+	}
 	return first
 }
 
@@ -254,4 +264,52 @@ func (p *plan) dropLeftData(n *node) {
 		pl.Retained, pl.Abandoned = false, false
 		p.reportDone(n.subjectOf(pl), leftDataGone, pl.Name, n.title())
 	}
+}
+
+// WithAbandoned adds to impacts that the given data is abandoned, and returns the result.
+func WithAbandoned(impacts []api.Impact, all []api.PlacementData) []api.Impact {
+	for _, d := range all {
+		i := slices.IndexFunc(impacts, func(i api.Impact) bool { return i.Module == d.Module })
+		if i < 0 {
+			i = len(impacts)
+			impacts = append(impacts, api.Impact{Module: d.Module})
+		}
+		impacts[i].AbandonsData = true
+		impacts[i].Data = append(impacts[i].Data, d)
+	}
+	return impacts
+}
+
+// reportedLoss returns the reported data that would be lost with the given nodes and disks, and could still be rescued.
+func reportedLoss(in *Input, nodes, disks map[string]bool) (all []api.PlacementData) {
+	for i := range in.Nodes {
+		n := &node{input: &in.Nodes[i]}
+		data := in.Lost[n.input.ID].Data
+		if planned := blueprint.FindNode(in.Parent, n.input.ID); planned != nil {
+			data = slices.Concat(data, planned.ReportedData)
+		}
+		for _, d := range data {
+			losesIt := func(disk Disk) bool { return disks[disk.ID] && d.MayBeOn(disk.ID) && n.diskWorks(disk.ID) }
+			if n.isApprovedAndConnected() && (nodes[d.Node] || slices.ContainsFunc(n.input.Disks, losesIt)) {
+				all = append(all, d)
+			}
+		}
+	}
+	return all
+}
+
+// reportedHolder returns a rejection if reported data keeps module name from using a disk of node n. A held node's data
+// does not stop its own module, because adding that module again is how an operator keeps the data.
+func (p *plan) reportedHolder(n *node, disk, name string) rejection {
+	for _, d := range n.planned.ReportedData {
+		if d.MayBeOn(disk) {
+			return takenByLeftData.with(d.Module)
+		}
+	}
+	for _, d := range p.input.Lost[n.planned.ID].Data {
+		if d.Disk == disk && d.Module != name {
+			return takenByLeftData.with(d.Module)
+		}
+	}
+	return nil
 }

@@ -59,7 +59,7 @@ func (p *plan) diskHolder(n *node, d *Disk, m *module.Module, use module.DiskUse
 			return takenByLeftData.with(pl.Module)
 		}
 	}
-	return nil
+	return p.reportedHolder(n, d.ID, m.Name)
 }
 
 // grantDisks returns the IDs of the disks, by role, that pl has once it is updated to version m. It also

@@ -170,7 +170,7 @@ func afterRollbacks(desired []module.Module, b *api.Blueprint, versions []module
 		m := module.Find(desired, r.Module)
 		for _, old := range versions {
 			if r.State == api.RolloutRolledBack && m != nil && m.Version == r.To.Version && old.Name == r.Module && old.Version == r.From.Version {
-				*m = old
+				*m = *old.WithRuleOf(m)
 			}
 		}
 	}

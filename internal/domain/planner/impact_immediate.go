@@ -34,16 +34,7 @@ func RestoreImpacts(in Input, b *api.Blueprint) []api.Impact {
 		}
 		return effect{}
 	})
-	for _, d := range blueprint.DataGivenUp(in.Parent, b) {
-		i := slices.IndexFunc(all, func(i api.Impact) bool { return i.Module == d.Module })
-		if i < 0 {
-			i = len(all)
-			all = append(all, api.Impact{Module: d.Module})
-		}
-		all[i].AbandonsData = true
-		all[i].Data = append(all[i].Data, d)
-	}
-	return all
+	return WithAbandoned(all, blueprint.DataGivenUp(in.Parent, b))
 }
 
 // RevocationImpacts returns the impact of revoking the accounts (grants) that the given nodes have
@@ -88,7 +79,7 @@ func LossImpacts(in Input, nodeIDs, diskIDs []string) []api.Impact {
 		return effect{}
 	})
 	// Add the lost data of the resources that are declared directly on the nodes, and not by a module.
-	return append(impacts, ownLossImpacts(&in, nodes, disks)...)
+	return WithAbandoned(append(impacts, ownLossImpacts(&in, nodes, disks)...), reportedLoss(&in, nodes, disks))
 }
 
 // diskWorks reports whether a disk is attached and not failing.

@@ -214,6 +214,7 @@ func loadPlanIn(memory *passMemory, in *Input, invalid *invalidDeclarations) *pl
 			mod.minimum = minimumOf(mod.desired, cmp.Or(in.Parent, new(api.Blueprint)), p.stoppedGuests, p.blueprintNodes)
 		}
 	}
+	p.recordRuleChanges()
 	p.confirmForgotten()
 	p.noteDisputed()
 	p.noteBelowMinimum()

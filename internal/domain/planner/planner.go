@@ -163,6 +163,8 @@ type moduleState struct {
 	removing      int              // placements that are being removed, or -1 until counted
 	deferred      []string         // IDs of disconnected, drained, paused or faulty nodes that get the module later
 	replaced      int              // old replicas whose replacement is verified, and that have not begun to leave
+
+	withFormerRule *module.Module // the desired version as the parent blueprint has it, if its placement rule has changed
 }
 
 // Values of moduleState.changedNode that are not the index of a node.
@@ -223,8 +225,10 @@ func (p *plan) loadModules() {
 			continue
 		}
 		v := versionKey{m.Name, m.Version}
-		if p.versions[v] == nil {
+		if known := p.versions[v]; known == nil {
 			p.versions[v] = m
+		} else if !known.Equal(m) { // a rollback has given the version another placement rule
+			p.versions[v], p.moduleState(m.Name).withFormerRule = m, known
 		}
 		p.moduleState(m.Name).desired = p.versions[v]
 		if p.invalid.modules[m.Name] {
@@ -265,7 +269,7 @@ func (p *plan) validateModule(m *module.Module) string {
 		return "it is listed twice"
 	}
 	if known := p.versions[versionKey{m.Name, m.Version}]; known != nil {
-		if !known.Equal(m) {
+		if !known.WithRuleOf(m).Equal(m) || describePlacement(known) != describePlacement(m) {
 			return "the blueprint has this version with different content; use a new version number"
 		}
 		return p.overlayConflict(m)

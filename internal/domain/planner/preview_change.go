@@ -224,7 +224,7 @@ func (c *change) dataOnTargets() (all []api.PlacementData) {
 	for i := range c.before.Nodes {
 		n := &c.before.Nodes[i]
 		if c.nodes[n.ID] || slices.ContainsFunc(n.Disks, func(d Disk) bool { return c.disks[d.ID] }) {
-			isElsewhere := func(d api.PlacementData) bool { return !c.nodes[d.Node] && !c.disks[d.Disk] }
+			isElsewhere := func(d api.PlacementData) bool { return !c.nodes[d.Node] && !c.disks[d.Disk] && !d.AnyDisk }
 			onNode := blueprint.ProtectedData(c.before.Parent, n.ID, "")
 			all = append(all, slices.DeleteFunc(onNode, isElsewhere)...)
 		}
@@ -280,7 +280,8 @@ func (c *change) simulate() (d ChangePreview) {
 	}
 	if c.isLoss() || c.Event == lifecycle.GracefulRemove {
 		for _, data := range c.dataOnTargets() {
-			if data.Ended { // a removed module has left it behind
+			isListed := data.Reported && c.isLoss() // by LossImpacts
+			if data.Ended && !isListed {            // a removed module has left it behind
 				impacts = append(impacts, api.Impact{Module: data.Module, Data: []api.PlacementData{data}})
 			}
 		}

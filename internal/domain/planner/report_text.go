@@ -274,6 +274,7 @@ const (
 	reappliedAfterResume      lineKind = "%s on %s is applied again: its rollout was resumed"
 	rolloutProgressed         lineKind = "%s is at %d of %d placements"
 	moduleRolloutHalted       lineKind = "%s is halted: %s; %s"
+	ruleChanged               lineKind = "version %d of %s now has the placement rule: %s"
 	updatedWithoutRestart     lineKind = "%s on %s is updated to version %d (from %d) without a restart"
 	updatedWhileStopped       lineKind = "%s on %s is updated to %s while it is stopped"
 	nodeRejectsUpdate         lineKind = "cannot update %s on %s to %s: node is %s"

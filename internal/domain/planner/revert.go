@@ -1,11 +1,14 @@
 package planner
 
 import (
+	"fmt"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // If a change cuts a node off from the control plane, its agent reverts the change, one placement at
@@ -216,6 +219,66 @@ func (p *plan) redeclareRevoked(mod *moduleState, before, after *api.UndoneVersi
 		if differs[pl.Version] && pl.InDeclaration() && !n.hasLeftFleet() {
 			n.bumpGeneration()
 			p.reportDone(n.subjectOf(pl), removedKeysStayRemoved, pl.Name, n.title(), after.Version)
+		}
+	}
+}
+
+// rollBack rolls back the module's failed rollout r, or halts it if a node cannot take the earlier version.
+func (p *plan) rollBack(mod *moduleState, r *api.Rollout, failure string) {
+	if old := p.versions[versionKey{mod.name, r.From.Version}]; old != nil && r.Kind == api.RolloutModule {
+		if reason := p.rollbackBlocker(mod, old.WithRuleOf(mod.desired)); reason != "" {
+			p.transition(r, lifecycle.HaltRollout, fmt.Sprintf("%s; cannot return to version %d: %s", failure, old.Version, reason))
+			return
+		}
+	}
+	p.transition(r, lifecycle.UndoRollout, failure)
+}
+
+// RollbackBlocker returns why a placement cannot return to version m on its node, or "". It does not
+// check whether m drops data, because an operator can accept that.
+func RollbackBlocker(in Input, m *module.Module) string {
+	p := loadPlan(&in, newInvalidDeclarations())
+	return p.rollbackBlocker(p.moduleState(m.Name), m)
+}
+
+func (p *plan) rollbackBlocker(mod *moduleState, m *module.Module) string {
+	for _, r := range mod.placements {
+		n, pl := p.resolve(r)
+		isTrial := pl.Replaces != "" && pl.State == api.PlacementReserved // the rollback discards or repairs it
+		if pl.HasEnded() || pl.Version == m.Version || isTrial {
+			continue
+		}
+		if n.seen() == nil || n.mustKeepModule(mod.name) || p.isUnwanted(n, pl, m) {
+			continue
+		}
+		reason := p.unmetRequirement(n, m)
+		if !m.Surges() { // otherwise the placement is replaced, and needs no room on this node
+			released := *pl
+			released.AbandonedFor = m.Version
+			reason = p.updateBlocker(n, &released, m)
+		}
+		if reason != nil {
+			return fmt.Sprintf("the node of %s, %s, is %v", pl.Name, n.title(), reason)
+		}
+	}
+	return ""
+}
+
+// recordRuleChanges reports each desired version that has another placement rule than in the parent blueprint.
+// If that changes whether the version may run twice, its nodes get new declarations, which restart nothing.
+func (p *plan) recordRuleChanges() {
+	for _, mod := range p.order {
+		if mod.withFormerRule == nil {
+			continue
+		}
+		p.rolloutsChanged = true
+		p.reportDone(subject{module: mod.name}, ruleChanged, mod.desired.Version, mod.name, mod.desired.Place)
+		for _, r := range mod.placements {
+			n, pl := p.resolve(r)
+			mayDeclare := pl.InDeclaration() && !n.hasLeftFleet() && !n.mustKeepPlacements()
+			if mayDeclare && mod.withFormerRule.IsExclusive() != mod.desired.IsExclusive() {
+				n.bumpGeneration()
+			}
 		}
 	}
 }

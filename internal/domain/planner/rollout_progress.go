@@ -78,7 +78,7 @@ func (p *plan) detectFailures(mr *moduleRollout) {
 		p.resumeIfRecovered(mr)
 	case rollout.State == api.RolloutProgressing && p.rollsBack(mr):
 		rollout.FailedPlacement = failedID
-		p.transition(rollout, lifecycle.UndoRollout, failure)
+		p.rollBack(mod, rollout, failure)
 	case rollout.State != api.RolloutHalted:
 		rollout.FailedPlacement = failedID
 		p.transition(rollout, lifecycle.HaltRollout, failure)

@@ -86,8 +86,11 @@ func (f *Fleet) checkLeftBehind(l *itemList) {
 		byModule[d.Module] = append(byModule[d.Module], d)
 	}
 	for _, name := range slices.Sorted(maps.Keys(byModule)) {
-		l.add(api.AttentionDataLeftBehind, moduleSubject(name), "data was left behind by "+api.ListData(byModule[name]),
-			"module placements --module "+name)
+		command := "module placements --module " + name
+		if d := byModule[name][0]; d.Reported { // the database may not know the module
+			command = "machine show " + d.Node
+		}
+		l.add(api.AttentionDataLeftBehind, moduleSubject(name), "data was left behind by "+api.ListData(byModule[name]), command)
 	}
 }
 

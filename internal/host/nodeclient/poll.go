@@ -163,7 +163,7 @@ func (c *Client) sendDigests(refusal *api.Problem) error {
 	if digests == nil {
 		return nil
 	}
-	if err := c.certClient.SetLinkDigests(c.ctx, api.DeclarationDigests{Digests: digests}); err != nil {
+	if err := c.certClient.SetLinkDigests(c.ctx, api.DeclarationDigests{Digests: digests, Data: state.Sent().Data()}); err != nil {
 		return err
 	}
 	c.polls.sentDigests = digests

@@ -156,10 +156,10 @@ func TestIndirectDataLossNeedsConfirmation(t *testing.T) {
 	f.Succeed(add("place: {replicas: 3}"+stateful) + wait)
 
 	const impact = "module db would lose 1 of 3 placements and abandon the data there"
-	f.Succeed("rollout undo db --dry-run", impact)
-	f.Expect(cmdutil.ExitFailed, "", "rollout undo db --yes", impact, "--abandon-data db")
+	f.Expect(cmdutil.ExitConflict, "", "rollout undo db --yes", "only the placement rule changed", "muster module use db 1")
+	f.Expect(cmdutil.ExitFailed, "", "module use db 1 --yes", impact, "--abandon-data db")
 	f.Succeed("rollout status db", "version 1 to 2", "completed")
-	f.Succeed("rollout undo db --yes --abandon-data db"+wait, "db returns to version 1")
+	f.Succeed("module use db 1 --yes --abandon-data db" + wait)
 
 	f.Expect(cmdutil.ExitFailed, "", add("place: {replicas: 2}")+" --yes", "module db would no longer keep its data", "--abandon-data db")
 	f.Succeed(add("place: {replicas: 2}") + " --yes --abandon-data db" + wait)

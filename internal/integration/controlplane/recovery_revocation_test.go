@@ -210,7 +210,8 @@ func TestRestoreRevivesNoAccount(t *testing.T) {
 		p.WhileStopped(restore, h)
 		wantUnavailable(p, h.PollBusy(p, has.Generation, has.Checkpoint), api.TypeHeld)
 		p.OK(p.Admin.ResumeFromRecovery(ctx))
-		p.OK(p.Admin.AcceptRollback(ctx, api.AcceptRollbackRequest{Nodes: []string{h.Node}}))
+		undescribed := []string{api.OwnImpactPrefix + "bare"} // the agent has not said which data it has
+		p.OK(p.Admin.AcceptRollback(ctx, api.AcceptRollbackRequest{Nodes: []string{h.Node}, Confirm: undescribed}))
 		d := h.MustPoll(p, has.Generation).Declaration
 		versions, err := p.Admin.ModuleVersions(ctx, api.ModuleVersionFilter{Module: "ssh"})
 		p.OK(err)

@@ -64,7 +64,7 @@ func TestAcceptedNodeWaitsForTheOtherCopy(t *testing.T) {
 			isHeld(i)
 			check(s.At(StartTime, api.Caller{NodeID: nodes[i]}).SetLinkDigests(ctx, api.DeclarationDigests{Digests: has.Digests()}))
 		}
-		check(s.Delivery.AcceptHolds(ctx, StartTime, Ada, nodes))
+		check(s.Delivery.AcceptHolds(ctx, StartTime, Ada, api.AcceptRollbackRequest{Nodes: nodes}))
 		if isHeld(1) || !isHeld(0) {
 			t.Fatal("only the node that has the singleton must be released at first")
 		}

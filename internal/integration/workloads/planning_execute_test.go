@@ -56,7 +56,7 @@ func TestPublishDeclaration(t *testing.T) {
 		}
 		// The generation that the agent reports counts once an admin has accepted its loss.
 		Must[delivery.Hold](t)(s.Delivery.CheckHold(ctx, StartTime, api.Caller{NodeID: n}, api.LinkPoll{CurrentGeneration: 7}, true))
-		if err := s.Delivery.AcceptHolds(ctx, StartTime, Ada, []string{n}); err != nil {
+		if err := s.Delivery.AcceptHolds(ctx, StartTime, Ada, api.AcceptRollbackRequest{Nodes: []string{n}}); err != nil {
 			t.Fatal(err)
 		}
 		WantCode(t, publish("b2", motdDeclaration(t, 8, "eight")), api.CodeConflict)

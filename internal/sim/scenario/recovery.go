@@ -240,7 +240,9 @@ func (w *simulation) repeatLostChanges() {
 // its agent may have a newer one.
 func (m *machine) accept() error {
 	m.lying = false
-	return m.w.plane.as(operator).AcceptRollback(m.w.ctx, api.AcceptRollbackRequest{Nodes: []string{m.nodeID}})
+	return acceptImpacts(func(confirm []string) error {
+		return m.w.plane.as(operator).AcceptRollback(m.w.ctx, api.AcceptRollbackRequest{Nodes: []string{m.nodeID}, Confirm: confirm})
+	})
 }
 
 // lie sends the false reports that a compromised node might send: that the node runs every virtual

@@ -1,0 +1,83 @@
+package cli_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// webDefinition returns a module whose health check fails if path is /missing.
+func webDefinition(place, path, template string) string {
+	return fmt.Sprintf("{module: web, place: %s, rollout: {deadline: 5s}, health: {port: 80, path: %s}, "+
+		"resources: [{file: {path: /etc/web, template: '%s'}}]}", place, path, template)
+}
+
+func TestRollbackKeepsThePlacementRule(t *testing.T) {
+	t.Parallel()
+	const wait = clitest.Wait
+	for _, tc := range []struct{ name, oldRule, newRule, shown string }{
+		{"where", "{each_node: true, where: {role: web}}", "{each_node: true}", "each node"},
+		{"replicas", "{replicas: 1}", "{replicas: 3, minimum: 1}", "3 replicas"},
+	} {
+		for _, path := range []string{"/missing", "/undone"} {
+			t.Run(tc.name+path, func(t *testing.T) {
+				t.Parallel()
+				f, _ := newWebFleet(t)
+				f.Succeed("machine label web1 role=web")
+				oldFile := f.WriteFile("old.yaml", webDefinition(tc.oldRule, "/up", "old"))
+				newFile := f.WriteFile("new.yaml", webDefinition(tc.newRule, path, "new"))
+				f.Succeed("apply -f " + oldFile + wait)
+				if path == "/missing" {
+					f.Expect(cmdutil.ExitFailed, "", "apply -f "+newFile+wait, "was rolled back")
+				} else {
+					f.Succeed("apply -f " + newFile + wait)
+					f.Succeed("rollout undo web"+wait, "web returns to version 1")
+				}
+
+				f.Succeed("module use web 1"+wait, "keeps the placement rule")
+				f.Succeed("module ls", `web +1 .*`+tc.shown)
+				f.Eventually("module placements", `(?m)(^web.* 1 .*\n){3}`)
+				f.Expect(cmdutil.ExitConflict, "", "module add "+newFile, "which was rolled back")
+
+				// The old definition brings its rule back, after a confirmation, and is no new version.
+				f.Expect(cmdutil.ExitFailed, "", "apply -f "+oldFile, "would lose 2 of 3 placements")
+				f.Succeed("apply --yes -f " + oldFile + wait)
+				f.Eventually("module ls", `web +1 .*(role=web|1 replica)`)
+				f.Eventually("module placements", `\A[^\n]*\nweb[^\n]*\n\z`)
+			})
+		}
+	}
+}
+
+func TestImpossibleRollbackHalts(t *testing.T) {
+	t.Parallel()
+	const wait, everywhere = clitest.Wait, "{each_node: true}"
+	for _, tc := range []struct{ name, old, change, want string }{
+		{"label", webDefinition(everywhere, "/up", "{{ node.labels.role }}"), "machine label web1 role- --yes", "missing label role"},
+		{"dependency", strings.Replace(webDefinition(everywhere, "/up", "old"), "{module: web", "{module: web, after: [motd]", 1),
+			"module rm motd --yes", "depends on module motd"},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			t.Parallel()
+			f, down := newWebFleet(t)
+			f.Succeed("machine label web1 role=web")
+			f.Succeed("module add " + f.ModuleFile("motd", "each_node: true") + wait)
+			f.Succeed("module add " + f.WriteFile("old.yaml", tc.old) + wait)
+
+			// The new version stays unverified until the old one has lost what it needs.
+			slow := strings.Replace(webDefinition("{each_node: true, where: {tier: web}}", "/up", "new"), "deadline: 5s", "min_healthy: 1h", 1)
+			f.Succeed("machine label web1 tier=web")
+			f.Succeed("module add --yes " + f.WriteFile("new.yaml", slow))
+			f.Eventually("rollout status web", `web1.* 2 +verifying`)
+			f.Succeed(tc.change)
+			down.Store(true)
+
+			f.Eventually("rollout ls web", "halted")
+			f.Expect(cmdutil.ExitFailed, "", "rollout status web", "cannot return .*to version 1: .*"+tc.want)
+			f.Expect(cmdutil.ExitConflict, "", "rollout undo web --yes", tc.want)
+		})
+	}
+}

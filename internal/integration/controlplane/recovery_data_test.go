@@ -1,0 +1,63 @@
+package controlplane_test
+
+import (
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	. "muster.internal/internal/control/controltest"
+)
+
+func TestAcceptProtectsReportedData(t *testing.T) {
+	none := map[string]string{"service:db": "lost"}
+	reports := func(d resource.DeclaredData) *api.DeclarationDigests {
+		return &api.DeclarationDigests{Digests: none, Data: []resource.DeclaredData{d}}
+	}
+	for _, tc := range []struct {
+		name   string
+		report *api.DeclarationDigests
+		module string // "" stands for the node's own resources
+	}{
+		{"a disk", reports(resource.DeclaredData{Module: "db", Type: resource.StoreDisk, Name: "serial A"}), "db"},
+		{"a guest", reports(resource.DeclaredData{Module: "vm", Guest: "vm-1", Type: resource.StoreGuestDisk}), "vm"},
+		{"own resources", reports(resource.DeclaredData{Type: resource.StoreMount, Name: "/srv"}), ""},
+		{"an invalid name", reports(resource.DeclaredData{Module: "db; reboot", Type: "replica"}), ""},
+		{"an old agent", &api.DeclarationDigests{Digests: map[string]string{"disk:/srv/db": "lost"}}, ""},
+		{"no description", nil, ""},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			ForEachServer(t, func(p *Server) {
+				ctx, h := p.Context(), p.NewAgent(1)
+				var restore func()
+				p.WhileStopped(func() { restore = p.CopyDatabase() }, h)
+				p.Declare(h.Node, "lost")
+				p.WhileStopped(restore, h)
+				p.OK(p.Admin.ResumeFromRecovery(ctx))
+				wantUnavailable(p, h.PollBusy(p, 5, ""), api.TypeHeld)
+				if tc.report != nil {
+					p.OK(h.Client.SetLinkDigests(ctx, *tc.report))
+				}
+
+				request := api.AcceptRollbackRequest{Nodes: []string{h.Node}}
+				impacts := api.ImpactsOf(p.Admin.AcceptRollback(ctx, request))
+				if len(impacts) != 1 || !impacts[0].AbandonsData {
+					p.Fatalf("accepting without a name was refused for %+v, want one impact that abandons data", impacts)
+				}
+				name := impacts[0].Module
+				if isOwn := api.ImpactKind(name) == "declaration"; name != tc.module && (!isOwn || tc.module != "") {
+					p.Fatalf("the data belongs to %q, want %q", name, tc.module)
+				}
+				request.Confirm = []string{name}
+				p.OK(p.Admin.AcceptRollback(ctx, request))
+				if got := MustCall(p, p.Admin.FleetHealth).LeftBehind; len(got) != 1 || got[0].Module != name {
+					p.Errorf("left behind: %+v, want the data of %s", got, name)
+				}
+
+				p.OK(ErrorOf(p.Admin.ReleaseData(ctx, name, api.ReleaseDataRequest{})))
+				if got := MustCall(p, p.Admin.FleetHealth).LeftBehind; len(got) != 0 {
+					p.Errorf("left behind after the release: %+v, want nothing", got)
+				}
+			})
+		})
+	}
+}
