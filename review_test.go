@@ -21,12 +21,11 @@ var reviewers = []string{"ReviewChange", "GuardChange", "GuardValues"}
 
 // needsNoReview lists the functions whose changes are not reviewed, with the reason.
 var needsNoReview = map[string]string{
-	"store.applyInitialLabels":       "a new node has no placements",
-	"store.MatchExpected":            "it applies the labels of an import to the machine that turns out to match it",
-	"recovery.revokeOwnAccess":       "a revocation is never refused",
-	"store.MarkLabelsLost":           "it keeps the labels as they are",
-	"planning.RevokeModuleAccess":    "a revocation is never refused",
-	"planning.restoreDesiredVersion": "a rollback that is refused halts its rollout",
+	"store.applyInitialLabels":    "a new node has no placements",
+	"store.MatchExpected":         "it applies the labels of an import to the machine that turns out to match it",
+	"recovery.revokeOwnAccess":    "a revocation is never refused",
+	"store.MarkLabelsLost":        "it keeps the labels as they are",
+	"planning.RevokeModuleAccess": "a revocation is never refused",
 }
 
 // A controlDeclaration is a function or a query of the control plane.

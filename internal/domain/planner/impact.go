@@ -141,7 +141,7 @@ func moduleObstacles(before *Input, next *outcome) (all []Obstacle) {
 				all = append(all, Obstacle{Module: name, Reason: m.Name + " depends on it; remove that module first"})
 			}
 		}
-		if old != nil && old.Version == m.Version {
+		if old != nil && old.Equal(m) {
 			continue
 		}
 		if reason := cmp.Or(secondOverlayReason(m, after.Modules), p.overlayConflict(m)); reason != "" {

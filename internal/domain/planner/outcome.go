@@ -159,7 +159,12 @@ func (o *outcome) updateAll() {
 		changed = false
 		for _, mod := range o.order {
 			for _, r := range o.modules[mod.name].staying {
-				if n, pl := o.resolve(r); pl.Version != mod.desired.Version && o.updateBlocker(n, pl, mod.desired) == nil {
+				n, pl := o.resolve(r)
+				if pl.Version == mod.desired.Version {
+					continue
+				}
+				// Modules that wait for each other's resources are updated together; see swapResources.
+				if reason := o.updateBlocker(n, pl, mod.desired); reason == nil || isEndingConflict(reason) {
 					o.setVersion(n, n.editPlacement(r.at), mod.desired.Version)
 					changed = true
 				}
