@@ -38,6 +38,7 @@ func TestTimesFromTheFutureBecomeThePresent(t *testing.T) {
 // eventTimes lists the times in a blueprint. Each says when something happened, so none is rightly in the future.
 var eventTimes = strings.Fields(`
 Blueprint.CreatedAt BlueprintNode.AddressAt OverlayMember.KeyAt Verification.StartedAt Verification.HealthyAt
+OwnProgress.StartedAt OwnProgress.AppliedAt OwnProgress.HealthyAt OwnProgress.HealthySince
 InputChange.AppliedAt Verification.HealthySince PhaseProgress.BeganAt Flaps.At Evacuation.StartedAt StopCheck.AskedAt Forget.EndedAt Forget.AskedAt
 RolloutNode.StepAt RolloutNode.HealthyAt Rollout.StartedAt Rollout.ProgressAt Rollout.ResumedAt MigrationAttempt.ProgressAt
 DNSZone.ChangedAt DNSZone.ReconnectedAt Withdrawal.At Withdrawal.ConfirmedAt Withdrawal.IdleAt`)

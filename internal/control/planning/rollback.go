@@ -74,17 +74,22 @@ func restoreDesiredVersion(t *store.Tx, r api.Rollout) error {
 	return err
 }
 
+// newRollbacks returns the rollouts of versions that are rolled back in b, but not in its parent, which may be nil.
+func newRollbacks(parent, b *api.Blueprint) (all []api.Rollout) {
+	for _, r := range b.Rollouts {
+		isStored := func(old api.Rollout) bool { return old.ID == r.ID && old.State == r.State }
+		isRolledBack := r.Kind == api.RolloutModule && r.State == api.RolloutRolledBack
+		if isRolledBack && (parent == nil || !slices.ContainsFunc(parent.Rollouts, isStored)) {
+			all = append(all, r)
+		}
+	}
+	return all
+}
+
 // reviewRollbacks restores the earlier version of each module that the planner rolls back in b, a child of parent.
 // Nobody is there to confirm an impact, so any impact refuses the rollback. Call it before b is stored.
 func reviewRollbacks(t *store.Tx, parent, b *api.Blueprint) error {
-	for _, r := range b.Rollouts {
-		if r.Kind != api.RolloutModule || r.State != api.RolloutRolledBack {
-			continue
-		}
-		isStored := func(old api.Rollout) bool { return old.ID == r.ID && old.State == r.State }
-		if parent != nil && slices.ContainsFunc(parent.Rollouts, isStored) {
-			continue
-		}
+	for _, r := range newRollbacks(parent, b) {
 		review, err := ReviewChange(t, func() error { return restoreDesiredVersion(t, r) })
 		switch {
 		case err != nil:

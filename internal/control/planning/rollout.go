@@ -185,8 +185,7 @@ func updateRollout(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error {
 
 // applyRolloutChange acts on the differences between a rollout's previous value, old, and its value r in the
 // new target blueprint b. It updates the nodes' images and commands. It audits a change of state, and an
-// operator's decision to force the rollout or to ignore maintenance windows. If a module's rollout was
-// rolled back, it makes the module's previous version desired again.
+// operator's decision to force the rollout or to ignore maintenance windows.
 func applyRolloutChange(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error {
 	if err := applyServiceSteps(t, old, r); err != nil {
 		return err
@@ -212,9 +211,6 @@ func applyRolloutChange(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error
 	}
 	if _, err := auditRollout(t, actionRollout(r.State), r, r.Reason); err != nil {
 		return err
-	}
-	if r.State == api.RolloutRolledBack && r.Kind == api.RolloutModule {
-		return restoreDesiredVersion(t, r)
 	}
 	if r.State == api.RolloutCompleted && r.Kind == api.RolloutOwn {
 		return t.VerifyOwnDeclaration(r)

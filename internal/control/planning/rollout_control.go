@@ -63,8 +63,15 @@ func (s *Service) editRollouts(t *store.Tx, confirm []string, edit func(*store.T
 		return err
 	}
 	return GuardChange(t, confirm, func() error {
-		_, err := replaceTarget(t, prev, parent, encoded)
-		return err
+		if _, err := replaceTarget(t, prev, parent, encoded); err != nil {
+			return err
+		}
+		for _, r := range newRollbacks(parent, &b) {
+			if err := restoreDesiredVersion(t, r); err != nil {
+				return err
+			}
+		}
+		return nil
 	})
 }
 

@@ -240,9 +240,9 @@ func TestSecretVersions(t *testing.T) {
 
 		set("six")
 		b4 := pinning(b3, "b4", 5, 6)
-		b4.Rollouts = []api.Rollout{{ID: "r1", Kind: api.RolloutModule, State: api.RolloutProgressing, Module: "web", From: api.Revision{Version: 1, Secrets: map[string]int64{"key": 5}}}}
+		b4.Nodes[0].Placements[0].Changes = []api.InputChange{{Rollout: "r1", Name: "secret_key", From: "5", To: "6"}}
 		publish(s.MustSetTarget(t, b4))
-		want(5, "six", 1) // only the rollout refers to version 5
+		want(5, "six", 1) // only an undo needs version 5
 		s.MustSetTarget(t, pinning(b4, "b5", 5, 6))
 		want(5, "six", 0)
 	})
