@@ -11,6 +11,9 @@ import (
 // secretName is the secret that catalog modules use.
 const secretName = "token"
 
+// settingName is the name of both the value and the label that catalog modules use.
+const settingName = "mode"
+
 // wholeDiskModule names the catalog module that needs each of its disks exclusively.
 const wholeDiskModule = "osd"
 
@@ -20,8 +23,10 @@ const missingModule = "missing"
 
 // Templates of a module's configuration file.
 const (
-	peerList    = "{{ peers.names }}"
-	secretValue = "{{ secret_" + secretName + " }}"
+	peerList     = "{{ peers.names }}"
+	secretValue  = "{{ secret_" + secretName + " }}"
+	settings     = `{{ values.` + settingName + ` }} {{ node.labels.` + settingName + ` | default "none" }}`
+	backendLists = "backend={{ module.backend.addresses }} pool={{ module.pool.addresses }}"
 )
 
 // A catalogEntry describes a module that runs one container with one configuration file.
@@ -29,6 +34,13 @@ type catalogEntry struct {
 	fields   string // JSON members of the module
 	config   string // template of the configuration file
 	restarts bool   // the container restarts when the file changes
+	reloads  bool   // a service reloads the file when it changes
+	// checksConfig keeps the process from serving while the file has badWord.
+	checksConfig bool
+	// admitsPeers keeps a replica from serving until all others have loaded its address.
+	admitsPeers bool
+	// isRelated is set for the modules that only the seeds from FirstChangeSeed and saved scenarios use.
+	isRelated bool
 }
 
 // catalog lists the modules that scenarios can deploy. Each version uses a different
@@ -71,7 +83,37 @@ var catalog = map[string]catalogEntry{
 			`"ports":{"from":7000,"to":7063},"health":{"path":"/up","caught_up":"/caught-up"}`,
 		config: peerList,
 	},
+
+	// Modules that use values, and one that depends on them.
+	"app": {
+		fields: `"place":{"each_node":true},` + defaultSetting + `,"health":{"port":8001}`,
+		config: settings + " " + secretValue, restarts: true, checksConfig: true, isRelated: true,
+	},
+	"certs": {fields: `"place":{"each_node":true},` + defaultSetting, config: settings + " " + secretValue, restarts: true, isRelated: true},
+	"trust": {fields: `"place":{"each_node":true},` + defaultSetting, config: settings, isRelated: true},
+	"site":  {fields: `"place":{"each_node":true},"after":["certs","trust"],"health":{"port":8002}`, isRelated: true},
+
+	// Replicas, and a client for each way to read their addresses.
+	"backend":   {fields: `"place":{"replicas":1},"moves":"surge"`, isRelated: true},
+	"pool":      {fields: `"place":{"replicas":2,"minimum":1}`, isRelated: true},
+	"restarter": {fields: `"place":{"replicas":2,"minimum":1},` + afterBackends, config: backendLists, restarts: true, isRelated: true},
+	"reloader":  {fields: `"place":{"each_node":true},` + afterBackends, config: backendLists, reloads: true, isRelated: true},
+	"reader":    {fields: `"place":{"each_node":true},"on_drain":"stop",` + afterBackends, config: backendLists, isRelated: true},
+
+	// Modules whose placement rules the step "apply" changes.
+	"front": {fields: `"place":{"each_node":true},"on_drain":"stop"`, isRelated: true},
+	"store": {fields: `"place":{"replicas":2,"minimum":0},"asks":{"durable_mib":1024}`, isRelated: true},
+	"ring": {
+		fields: `"place":{"replicas":2},"health":{"port":8003}`,
+		config: "ring={{ peers.addresses }}", reloads: true, admitsPeers: true, isRelated: true,
+	},
 }
+
+// JSON members that several modules have.
+const (
+	defaultSetting = `"values":{"` + settingName + `":"default"}`
+	afterBackends  = `"after":["backend","pool"]`
+)
 
 func (e catalogEntry) usesSecret() bool { return strings.Contains(e.config, secretValue) }
 
@@ -84,19 +126,23 @@ func checkModule(name string) error {
 }
 
 // A defect is what is wrong with a version of a module: "broken" never starts serving,
-// "crash=D" dies D after each start, "cutoff" disconnects its node while it runs, and "" works.
+// "crash=D" dies D after each start, "cutoff" disconnects its node while it runs, "poison"
+// breaks the modules on its node that depend on it, and "" works.
 type defect string
 
-const cutsOff defect = "cutoff"
+const (
+	cutsOff defect = "cutoff"
+	poisons defect = "poison"
+)
 
 // lifetime returns how long a process with this defect runs before it fails, which is zero for
-// "broken" and "cutoff". It returns an error if d is not a valid defect.
+// all but "crash=D". It returns an error if d is not a valid defect.
 func (d defect) lifetime() (time.Duration, error) {
 	if after, crashes := strings.CutPrefix(string(d), "crash="); crashes {
 		return time.ParseDuration(after)
 	}
-	if d != "broken" && d != cutsOff {
-		return 0, fmt.Errorf(`unknown defect %q; use "broken", "cutoff" or "crash=D"`, d)
+	if d != "broken" && d != cutsOff && d != poisons {
+		return 0, fmt.Errorf(`unknown defect %q; use "broken", "cutoff", "poison" or "crash=D"`, d)
 	}
 	return 0, nil
 }
@@ -117,6 +163,9 @@ func catalogModule(name string, version int, d defect) (*module.Module, error) {
 			`"path":"/srv/{{ disk.id }}","filesystem":"ext4","disposable":true}},`
 		diskID = "{{ disk.id }}"
 	}
+	if name == "store" { // it holds data, and has no check for a copy
+		extra = strings.Replace(extra, `,"disposable":true`, "", 1)
+	}
 	if name == wholeDiskModule {
 		// A mount path that contains the placement's name cannot be shared with another placement.
 		extra = strings.Replace(extra, "/srv/{{ disk.id }}", "/srv/{{ placement.name }}", 1)
@@ -126,6 +175,12 @@ func catalogModule(name string, version int, d defect) (*module.Module, error) {
 	}
 	if set := sharedSets[name]; set != "" {
 		extra = sharedResources(set)
+	}
+	if e.reloads {
+		extra = `{"service":{"name":"{{ placement.name }}.service","reload_on":["file:/etc/{{ placement.name }}.conf"]}},`
+	}
+	if d == poisons { // the version's own process works
+		e.config, d = string(poisons)+" "+e.config, ""
 	}
 	if e.restarts {
 		restartOn = `,"restart_on":["file:/etc/{{ placement.name }}.conf"]`

@@ -128,6 +128,7 @@ func (w *simulation) checkNodeConverged(n api.Node, target *api.Blueprint, refus
 			w.checkSharedConverged(m, target, &target.Nodes[i])
 		}
 	}
+	m.checkConfigsConverged()
 	w.checkCommandsDone(m)
 	m.checkConnected()
 	if n.Policy == api.PolicyNoProvision {

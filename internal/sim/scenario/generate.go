@@ -53,8 +53,14 @@ func Generate(seed uint64) Scenario {
 	if g.rng.IntN(3) == 0 {
 		g.addStep("budget %d", 2+g.rng.IntN(2))
 	}
+	hasChanges := seed >= FirstChangeSeed
+	odds := 2 // one in this many modules is deployed
+	if hasChanges {
+		g.deployRelatedModules()
+		odds = 5
+	}
 	for _, m := range moduleNames() {
-		if g.rng.IntN(2) == 0 || m == "time" && g.rng.IntN(2) == 0 {
+		if g.rng.IntN(odds) == 0 || m == "time" && g.rng.IntN(2) == 0 {
 			g.deployNextVersion(m, "")
 		}
 	}
@@ -87,6 +93,8 @@ func Generate(seed uint64) Scenario {
 	for range 10 + g.rng.IntN(16) {
 		g.now += g.upTo(maxGaps[g.rng.IntN(len(maxGaps))])
 		switch n := g.rng.IntN(29); {
+		case hasChanges && g.rng.IntN(2) == 0:
+			g.addChange()
 		case n < 5:
 			g.addFault()
 		case n < 10:

@@ -31,6 +31,7 @@ type invariants struct {
 	names        map[string]string         // by placement or rollout ID, for the transcript
 	disks        diskInvariants
 	safety       safetyInvariants
+	outcomes     outcomeInvariants
 }
 
 // convergenceTime is the time allowed for the fleet to converge.
@@ -71,11 +72,12 @@ func (b *invariants) onChange(m *machine, was, is sim.Entry) {
 	}
 	b.noteActivity(m.w)
 	disruptive := false
+	var loaded string // by the process that stops
 	if stopped := runningContainer(was); stopped != nil {
 		b.addRunning(stopped, -1)
 		// Compare the names too: after a restore of the database, another placement can have the same ID.
 		if p := m.processes[stopped.Environment["PLACEMENT"]]; p != nil && p.name == stopped.Name {
-			disruptive = b.checkStop(p)
+			disruptive, loaded = b.checkStop(p), p.loaded
 		}
 	}
 	if started := runningContainer(is); started != nil {
@@ -84,6 +86,8 @@ func (b *invariants) onChange(m *machine, was, is sim.Entry) {
 		if was.Running() {
 			m.w.logf("%s restarts on %s as %s", started.Name, m.name, p.image)
 		}
+		p.loaded = loaded
+		p.loadConfig()
 		p.restarted = disruptive
 		if disruptive {
 			b.checkRestarts(p)
@@ -107,7 +111,7 @@ func (b *invariants) onPower(m *machine) {
 			continue
 		}
 		if m.counted {
-			m.startProcess(c)
+			m.startProcess(c).loadConfig()
 			b.addRunning(c, 1)
 		} else {
 			b.addRunning(c, -1)
@@ -140,6 +144,9 @@ func (b *invariants) onAuditEntry(w *simulation, e api.AuditEntry) {
 	w.checkClaims(e)
 	b.trackDrains(w, e)
 	b.disks.onAuditEntry(w, e)
+	if e.Action == "rollout_completed" {
+		defer b.outcomes.checkCasualties(w)
+	}
 	about := w.replaceIDs(e.Subject)
 	if e.Action == planning.ActionSetTarget {
 		b.checkTarget(w)
@@ -174,6 +181,7 @@ func (b *invariants) checkTarget(w *simulation) {
 	}
 	w.checkStoredTarget(target)
 	b.trackRollouts(w, target)
+	b.outcomes.trackDeferred(w, target)
 	w.checkData(target)
 	w.checkRolloutNodes(target)
 	for i := range target.Nodes {

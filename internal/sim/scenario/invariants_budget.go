@@ -54,6 +54,7 @@ func (m *machine) injectFault(change func()) {
 	w := m.w
 	serving := slices.DeleteFunc(m.sortedProcesses(), func(p *process) bool { return !p.isServing() })
 	change()
+	m.noteReachability()
 	for _, p := range serving {
 		if !p.isServing() {
 			m.recordFault(p)
@@ -149,9 +150,8 @@ func (m *machine) decide(placement string, generation int64) decision {
 		return d
 	}
 	knownToServe := p.isServing() && p.reported && m.isConnected()
-	isForced := m.drain != nil && m.drain.forced
 	isDesired := m.w.invariants.desired[p.module] != nil
-	d.disruptive = knownToServe && isDesired && !isForced
+	d.disruptive = knownToServe && isDesired && !m.isForcedOut()
 	return d
 }
 
@@ -205,6 +205,9 @@ func (b *invariants) checkStop(p *process) (disruptive bool) {
 	}
 	w.load.Disruptions++
 	b.checkMinimum(p, d.at)
+	w.checkClients(p, d.at)
+	p.checkReplacement(d.at)
+	b.outcomes.add(casualty{p: p, culprit: p.module, decidedAt: d.at, isStopped: true})
 	return true
 }
 
@@ -335,6 +338,7 @@ func (b *invariants) trackDrains(w *simulation, e api.AuditEntry) {
 		}
 		m.drain = nil
 	case lifecycle.Resume, lifecycle.NoProvision:
+		m.disturbedAt = w.now
 		m.drain, m.removal = nil, nil
 	case lifecycle.Expunge, lifecycle.DecommissionNode:
 		// The node has left the fleet, so it no longer uses the budget, even in the middle of a reboot.

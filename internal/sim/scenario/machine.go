@@ -66,6 +66,11 @@ type machine struct {
 	stepping       bool // a step of the machine's hypervisor is scheduled
 	pullFailed     bool // the latest apply could not pull an image, so a placement has failed without having a process
 
+	isAway         bool // the machine is off or isolated
+	awayChangedAt  time.Time
+	disturbedAt    time.Time // when the machine last went away, returned, was resumed, or was deferred by a rollout
+	failedSilently bool      // the step "fail_silently" was played on the machine
+
 	shared        sharedHistory
 	accessVersion int                 // the newest version of the module "access" whose SSH key the machine has had
 	generation    int64               // the node's generation in the target
@@ -82,7 +87,7 @@ type machine struct {
 func (w *simulation) addMachine(name string) *machine {
 	n := len(w.machines) + 1
 	mac := fmt.Sprintf("52:54:00:79:%02x:%02x", n>>8, n&0xff)
-	m := &machine{w: w, name: name, unhealthyUntil: map[string]time.Time{}, node: &sim.Node{
+	m := &machine{w: w, name: name, isAway: true, unhealthyUntil: map[string]time.Time{}, node: &sim.Node{
 		Facts: inventory.Facts{
 			UUID: fmt.Sprintf("5ca1ab1e-%04x-4000-8000-525400790000", n), Hostname: name,
 			Manufacturer: "Muster Simulation", Product: "Simulated 1U", Serial: fmt.Sprintf("W%05d", n),
@@ -133,6 +138,7 @@ func (m *machine) wipe() {
 		m.checkChange(was, is)
 		m.checkDiskUse(is)
 		m.noteReload(ref)
+		m.onConfigChange(ref)
 	}
 	for _, d := range m.installedDrives() {
 		d.filesystemID = ""
@@ -151,6 +157,7 @@ func (m *machine) powerOn() {
 	m.boots++
 	m.rebooting = false
 	m.on = true
+	m.noteReachability()
 	m.w.invariants.onPower(m)
 	m.w.checkExclusive()
 	m.setOverlayKey()

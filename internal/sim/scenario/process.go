@@ -30,6 +30,10 @@ type process struct {
 	restarted             bool // this process replaces a serving process that muster stopped
 	onFailingNode         bool // when this process started, a placement of another module had failed on the machine
 
+	loaded   string    // the content of its configuration file when it last read that
+	culprits []string  // the modules whose configuration files keep it from serving
+	mendedAt time.Time // when culprits last became empty
+
 	probedUp bool // the agent's last probe succeeded
 	reported bool // the control plane has received the result of that successful probe
 }
@@ -53,6 +57,7 @@ func (m *machine) startProcess(c *resource.Container) *process {
 			p.onFailingNode = true
 		}
 	}
+	p.culprits = p.findCulprits()
 	m.processes[p.placement] = p
 	if d := defect(env["DEFECT"]); d != "" {
 		lifetime, err := d.lifetime()
@@ -91,6 +96,10 @@ func (p *process) problem() string {
 		return "connection refused"
 	case m.unhealthyUntil[p.module].After(m.w.now):
 		return "injected failure"
+	case len(p.culprits) > 0:
+		return "invalid configuration"
+	case p.isRefusedByPeer():
+		return "refused by a peer"
 	case p.disk != "" && !slices.ContainsFunc(m.installedDrives(), func(d *drive) bool { return d.filesystemID == p.disk }):
 		return "I/O error"
 	}

@@ -10,7 +10,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
-	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 )
 
@@ -55,20 +54,31 @@ func (w *simulation) deployModule(name string, number int, d defect) error {
 	if name == "pinned" {
 		m.Place.Pinned = []string{w.pinned}
 	}
-	if catalog[name].usesSecret() && w.secret == "" {
-		w.must(w.setSecret("initial"))
-	}
+	w.ensureSecret(name)
 	if _, err = w.plane.as(operator).AddModule(w.ctx, api.AddModuleRequest{Module: *m, Confirm: []string{m.Name}}); err != nil {
 		return err
 	}
+	w.noteDeployed(m, d)
+	return nil
+}
+
+// ensureSecret sets the secret if the module uses it and it has no value yet.
+func (w *simulation) ensureSecret(module string) {
+	if catalog[module].usesSecret() && w.secret == "" {
+		w.must(w.setSecret("initial"))
+	}
+}
+
+// noteDeployed records that m has become the desired version of its module.
+func (w *simulation) noteDeployed(m *module.Module, d defect) {
+	name := m.Name
 	// The first version of a replicated module has no canary. Its replicas start together, because
 	// they may need each other.
 	hasCanary := m.Place.Replicas == 0 || w.invariants.stable[name]
 	lifetime, _ := d.lifetime() // Parse has validated the defect
-	failsEarly := d != "" && lifetime < time.Duration(w.invariants.budget.MinHealthySeconds)*time.Second
+	failsEarly := d != "" && d != poisons && lifetime < time.Duration(w.invariants.budget.MinHealthySeconds)*time.Second
 	w.versions[imageOf(name, m.Version)] = &version{module: m, defect: d, confined: failsEarly && hasCanary}
 	w.invariants.desired[name] = m
-	return nil
 }
 
 func (w *simulation) removeModule(name string) error {
@@ -337,8 +347,7 @@ func (w *simulation) checkRolloutsConverged(target *api.Blueprint, report api.Pl
 			if want := imageIn(target, r.Module, r.To.Version); p.image != want && p.m.drain == nil {
 				w.fail("%s on %s runs %s, want %s", p.name, p.m.name, p.image, want)
 			}
-			config := p.m.node.Resources.Entries[resource.NewRef(resource.KindFile, "/etc/"+p.name+".conf")].From
-			if catalog[p.module].usesSecret() && (config == nil || !strings.HasSuffix(config.File.Content, w.secret)) {
+			if catalog[p.module].usesSecret() && !strings.HasSuffix(p.config(), w.secret) {
 				w.fail("%s on %s does not have the current secret", p.name, p.m.name)
 			}
 		}
@@ -348,9 +357,10 @@ func (w *simulation) checkRolloutsConverged(target *api.Blueprint, report api.Pl
 // moduleNames returns the sorted names of the modules from which the generator picks at random. It
 // leaves out "shard", because the invariants do not expect a removal to wait for an evacuation, and
 // the modules that read the DNS zone or the overlay's peer list. It also leaves out "pinned",
-// wholeDiskModule and missingModule, which have their own generator steps.
+// wholeDiskModule and missingModule, and the related modules, which have their own generator steps.
 func moduleNames() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(catalog)), func(name string) bool {
-		return slices.Contains([]string{"shard", "pinned", wholeDiskModule, missingModule}, name) || sharedSets[name] != ""
+		hasOwnSteps := catalog[name].isRelated || slices.Contains([]string{"pinned", wholeDiskModule, missingModule}, name)
+		return hasOwnSteps || name == "shard" || sharedSets[name] != ""
 	})
 }

@@ -61,7 +61,10 @@ func (s Scenario) String() string {
 //
 //	adopt MACHINE [LABEL=VALUE]...         enroll a new machine with a token
 //	label MACHINE LABEL=VALUE...           set labels
-//	deploy MODULE VERSION [DEFECT]         add a version of a catalog module; DEFECT is broken, cutoff or crash=D
+//	deploy MODULE VERSION [DEFECT]         add a version of a catalog module; DEFECT is broken, cutoff, poison or crash=D
+//	value MACHINE NAME=VALUE...            declare only values on the node; a value, label or secret with "bad" or "poison" is harmful
+//	apply OBJECT...                        change several objects at once: MACHINE,LABEL=VALUE or MODULE,VERSION[,OPTION]...[,DEFECT]
+//	                                       OPTION is replicas=N, group=LABEL-VALUE, durable or file=PATH
 //	deploy vm|ceph-vm VERSION              add a version of a virtual machine with local or Ceph disks
 //	pin MACHINE VERSION                    add a version of the module named "pinned", placed on that machine
 //	key create|revoke                      create an API key, or revoke all
@@ -155,6 +158,7 @@ var stepSyntax = map[string]struct {
 	"claim": {3, "time"}, "declare": {3, ""}, "give_up": {2, ""}, "duplicate_uuid": {2, ""}, "duplicate_nic": {2, ""},
 	// Modules and rollouts.
 	"deploy": {3, ""}, "undeploy": {2, ""}, "pin": {3, "number"}, "secret": {2, ""}, "rollout": {3, ""},
+	"value": {3, ""}, "apply": {2, ""},
 	"budget": {2, ""}, "window": {2, "time"}, "reboot": {2, ""}, "patch": {2, ""}, "patch_no_reboot": {2, ""},
 	// Disks.
 	"disk": {4, ""}, "pull": {3, ""}, "plug": {3, ""}, "blank": {3, ""},

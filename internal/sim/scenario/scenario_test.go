@@ -88,15 +88,15 @@ var (
 // it can be added to testdata.
 func TestSeeds(t *testing.T) {
 	t.Parallel()
-	list := []uint64{1}
+	list := []uint64{1, FirstChangeSeed}
 	if *seeds > 0 {
 		list = nil
 		for n := range uint64(*seeds) {
 			list = append(list, *from+n)
 		}
 	} else if testbed.Soak("soak-simulator") {
-		for seed := uint64(2); seed <= 100; seed++ {
-			list = append(list, seed)
+		for n := uint64(1); n < 50; n++ {
+			list = append(list, 1+n, FirstChangeSeed+n)
 		}
 	}
 	for _, seed := range list {

@@ -11,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/client"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
@@ -23,8 +24,11 @@ import (
 var operatorSteps = []string{
 	"adopt", "label", "deploy", "undeploy", "node", "readd", "duplicate_uuid", "duplicate_nic", "command", "claim",
 	"disk", "secret", "budget", "rollout", "reboot", "pin", "key", "backup", "restore", "accept", "lie",
-	"patch", "patch_no_reboot", "window", "declare", "give_up", "power", "confirm_clock", "ca",
+	"patch", "patch_no_reboot", "window", "declare", "give_up", "power", "confirm_clock", "ca", "value", "apply",
 }
+
+// changeSteps are the steps that can change what placements run.
+var changeSteps = []string{"deploy", "apply", "secret", "value", "label", "rollout"}
 
 // playStep executes a step. An operator's step waits for the control plane and for the
 // operator's earlier steps, so that a resume cannot overtake its quiesce.
@@ -58,7 +62,12 @@ func (w *simulation) executeStep(s Step) {
 	verb, args := s.Words[0], s.Words[1:]
 	w.logf("> %s", strings.Join(s.Words, " "))
 	w.invariants.noteActivity(w)
+	if slices.Contains(changeSteps, verb) {
+		w.invariants.outcomes.requestedAt = w.now
+	}
 	switch verb {
+	case "apply":
+		w.logRejection(w.apply(args))
 	case "adopt":
 		m := w.names[args[0]]
 		if m == nil {
@@ -144,6 +153,9 @@ func (m *machine) playStep(verb string, args []string) {
 		labels := api.LabelChange{Set: parseLabels(args), Confirm: slices.Collect(maps.Keys(w.invariants.desired))}
 		_, err := w.plane.as(operator).ChangeMachines(w.ctx, api.MachineChange{IDs: []string{m.nodeID}, Labels: labels})
 		w.logRejection(err)
+	case "value":
+		_, err := w.plane.as(operator).Declare(w.ctx, m.nodeID, resource.Declaration{Values: parseLabels(args), Resources: []resource.Resource{}})
+		w.logRejection(err)
 	case "node":
 		w.logRejection(m.setPolicy(args[0]))
 	case "pin":
@@ -181,6 +193,7 @@ func (m *machine) playStep(verb string, args []string) {
 		m.node.Resources.Faults.PowerCutAt = parseInt(args[0])
 	case "fail_silently":
 		m.node.Resources.Faults.SilentFailures = parseInt(args[0])
+		m.failedSilently = true
 	case "stall":
 		m.node.Resources.Faults.Stall = parseDuration(args[0])
 	case "shift_clock":
@@ -350,6 +363,7 @@ func (m *machine) partition(d time.Duration) {
 	m.abandonPoll()
 	w.scheduleAfter(d, func() {
 		m.partitioned = false
+		m.noteReachability()
 		h.SetCutOff(false)
 		w.invariants.noteActivity(w)
 	})
