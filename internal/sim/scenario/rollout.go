@@ -125,8 +125,13 @@ func (w *simulation) rebootNodes(names []string) error {
 	return err
 }
 
-// rolloutName returns the word by which steps refer to a rollout.
-func rolloutName(r api.Rollout) string { return cmp.Or(r.Module, string(r.Kind)) }
+// rolloutName returns the word by which steps refer to a rollout. That is its ID if its module has several.
+func rolloutName(r api.Rollout, target *api.Blueprint) string {
+	if slices.ContainsFunc(target.Rollouts, func(o api.Rollout) bool { return o.Kind == api.RolloutInputs && o.Module == r.Module }) {
+		return r.ID
+	}
+	return cmp.Or(r.Module, string(r.Kind))
+}
 
 // controlRollouts applies an action to the rollout of a module, or to all active reboots.
 func (w *simulation) controlRollouts(name, action string) error {
@@ -213,6 +218,9 @@ func (w *simulation) sendCommand(m *machine, kind api.CommandKind) error {
 // operator has forced.
 func (b *invariants) trackRollouts(w *simulation, target *api.Blueprint) {
 	for _, r := range target.Rollouts {
+		if r.Kind == api.RolloutInputs {
+			b.names[r.ID] = r.Module + ":" + strings.Join(r.Inputs, ",")
+		}
 		if r.Kind != api.RolloutModule {
 			continue
 		}
@@ -239,7 +247,7 @@ const (
 
 // repairRollouts does what an operator must do before the fleet can converge: it corrects
 // the defective versions that are still desired, resumes paused, halted and reverted rollouts,
-// retries reverted removals, abandons reboots that the budget can never allow, gives up files that
+// retries undone inputs and reverted removals, abandons reboots that the budget can never allow, gives up files that
 // cannot be removed, and releases data that was left behind.
 func (w *simulation) repairRollouts() {
 	for range maxRepairs {
@@ -274,14 +282,15 @@ func (w *simulation) repairRollouts() {
 // nodes that cannot make progress by themselves.
 func (w *simulation) findRepairSteps(target *api.Blueprint) (steps []string) {
 	for _, r := range target.Rollouts {
+		isOnHold := r.State == api.RolloutPaused || r.State == api.RolloutHalted
 		switch v := w.versions[imageOf(r.Module, r.To.Version)]; {
 		case r.Kind == api.RolloutOwn: // a jammed file fails it for good; see checkOwnFileReleased
 		case v != nil && v.defect != "":
 			steps = append(steps, fmt.Sprintf("deploy %s %d", r.Module, w.newestVersion(r.Module)+1))
 		case r.State == api.RolloutStalled && slices.ContainsFunc(r.Nodes, w.isIndispensable):
 			steps = append(steps, "rollout reboot undo")
-		case r.State == api.RolloutPaused || r.State == api.RolloutHalted || w.wasReverted(r.Module):
-			steps = append(steps, "rollout "+rolloutName(r)+" resume")
+		case isOnHold || r.WithholdsInputs() || w.wasReverted(r.Module):
+			steps = append(steps, "rollout "+rolloutName(r, target)+" resume")
 		}
 	}
 	report, _ := w.plane.c.Planning.LastPlan()
@@ -340,7 +349,7 @@ func (w *simulation) checkRolloutsConverged(target *api.Blueprint, report api.Pl
 		if r.State == api.RolloutHalted || isStuck {
 			w.fail("the %s is %s: %s", r.Title(), r.State, r.Reason)
 		}
-		if refused {
+		if refused || r.Kind != api.RolloutModule {
 			continue
 		}
 		for _, p := range w.processesOf(r.Module) {
