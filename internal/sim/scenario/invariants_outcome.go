@@ -139,7 +139,10 @@ func (p *process) checkReplacement(decidedAt time.Time) {
 			switch {
 			case pl.Module != p.module || pl.HasEnded():
 			case m.isAway && decidedAt.Sub(m.awayChangedAt) > deathTime:
-				dead = m
+				// A replica that must leave its node gives way only to its own replacement.
+				if pl.Replaces == p.placement || p.m.drain == nil && !p.m.leaving {
+					dead = m
+				}
 			default:
 				alive++
 				isReplaced = isReplaced || pl.ID == p.placement || pl.Replaces == p.placement
