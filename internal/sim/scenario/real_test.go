@@ -25,7 +25,8 @@ import (
 // simulatedSteps are among the steps that only the simulation has.
 var simulatedSteps = []string{
 	"backup", "lie", "pin", "power_cut", "patch", "patch_no_reboot", "window", "declare", "jam", "give_up", "power", "clock",
-	"second_address", "certificates", "ca", "power_cut_saving", "lose_credential", "shift_clock", "stall", "value", "apply",
+	"second_address", "certificates", "ca", "power_cut_saving", "lose_credential", "shift_clock", "stall",
+	"value", "apply",
 }
 
 // TestReal plays the saved scenarios against a real musterd over TLS, and compares the
