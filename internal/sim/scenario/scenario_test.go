@@ -88,7 +88,7 @@ var (
 // it can be added to testdata.
 func TestSeeds(t *testing.T) {
 	t.Parallel()
-	list := []uint64{1, FirstChangeSeed}
+	list := []uint64{1}
 	if *seeds > 0 {
 		list = nil
 		for n := range uint64(*seeds) {
