@@ -225,14 +225,26 @@ func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resour
 		}
 	}
 	d.Resources = resource.SortForDelivery(d.Resources)
-	limited, _ := d.WithoutRevoked(d.Revocations) // the list of the withheld access is not needed
+	var withheld, sent []resource.Revocation
+	for _, p := range placements {
+		for _, revocation := range p.Revocations {
+			if FollowsInputs(revocation) {
+				withheld = append(withheld, revocation)
+			} else {
+				sent = append(sent, revocation)
+			}
+		}
+	}
+	limited, _ := d.WithoutRevoked(append(withheld, d.Revocations...)) // the list of the withheld access is not needed
 	// The agent withholds the access that was revoked during a pause. It can leave out a whole account, whereas
 	// a declaration that is sent without the account could be invalid.
-	for _, p := range placements {
-		limited.Revocations = append(limited.Revocations, p.Revocations...)
-	}
+	limited.Revocations = append(limited.Revocations, sent...)
 	return *limited, nil
 }
+
+// FollowsInputs reports whether r, one of api.BlueprintPlacement.Revocations, only anticipates a new label or
+// value. The agent is not told of it, because another value may grant the access again.
+func FollowsInputs(r resource.Revocation) bool { return r.Placement == "" }
 
 func placementError(n *api.BlueprintNode, p *api.BlueprintPlacement, err error) error {
 	return fmt.Errorf("node %s, placement %s of module %s: %w", n.ID, p.Name, p.Module, err)

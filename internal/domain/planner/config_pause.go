@@ -75,6 +75,49 @@ func (p *plan) missingRevocations(n *node, pl *api.BlueprintPlacement) (added []
 	return added
 }
 
+// withholdRevoked takes from placement r the SSH keys and groups that a new label or value revokes, once the
+// rollout of that change has stalled. They stay withheld until the placement has the value, or it changes again.
+func (p *plan) withholdRevoked(mod *moduleState, r placementRef) {
+	n, pl := p.resolve(r)
+	if len(pl.Changes)+len(pl.Revocations) == 0 {
+		return
+	}
+	revised, isStalled := *pl, false
+	for _, c := range pl.Changes {
+		if mr := mod.findRollout(c.Rollout); mr != nil && mr.rollout.Revokes {
+			revised.SetInput(c.Name, c.To)
+			isStalled = isStalled || mr.rollout.State == api.RolloutStalled
+		}
+	}
+	if !isStalled && len(pl.Revocations) == 0 {
+		return
+	}
+	all := slices.DeleteFunc(slices.Clone(pl.Revocations), blueprint.FollowsInputs)
+	for _, access := range p.lostAccess(pl, &revised) {
+		revocation := resource.Revocation{Access: access}
+		isAccount := access.Key == "" && access.Group == "" // other resources may need it
+		if !isAccount && (isStalled || slices.Contains(pl.Revocations, revocation)) {
+			all = append(all, revocation)
+		}
+	}
+	if isSubset(all, pl.Revocations) && isSubset(pl.Revocations, all) {
+		return
+	}
+	if len(all) > len(pl.Revocations) || len(p.report.Done) == 0 {
+		p.reportDone(n.subjectOf(pl), revokedAhead, pl.Name, n.title())
+	}
+	n.editPlacement(r.at).Revocations = all
+	n.bumpGeneration()
+}
+
+// lostAccess returns the access that placement pl grants, and would not grant with the inputs of revised.
+func (p *plan) lostAccess(pl, revised *api.BlueprintPlacement) []resource.Access {
+	m := p.versionOf(pl)
+	granted := blueprint.LoginAccess(m, func(name string) string { return pl.Inputs[name] })
+	kept := blueprint.LoginAccess(m, func(name string) string { return revised.Inputs[name] })
+	return slices.DeleteFunc(granted, func(access resource.Access) bool { return slices.Contains(kept, access) })
+}
+
 // unheldVersion returns the module version whose access placement pl on node n should have by now, or nil
 // if pl would have been removed.
 func (p *plan) unheldVersion(n *node, pl *api.BlueprintPlacement) *module.Module {

@@ -8,7 +8,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
-	"muster.internal/internal/domain/blueprint"
 )
 
 // A placement runs with values of its own for the inputs of its templates: secrets, labels, values, lists of
@@ -237,6 +236,7 @@ func (t *inputTracker) track(r placementRef) {
 		t.mod.hasChanges = true
 	}
 	p.checkDataPath(r)
+	p.withholdRevoked(t.mod, r)
 }
 
 // explainEdit reports that the records of pl change, unless the plan has something to report already.
@@ -360,11 +360,9 @@ func (t *inputTracker) revokes(pl *api.BlueprintPlacement, c api.InputChange) bo
 	if !module.IsNodeVariable(c.Name) {
 		return false
 	}
-	m, revised := t.p.versionOf(pl), *pl
+	revised := *pl
 	revised.SetInput(c.Name, c.To)
-	before := blueprint.LoginAccess(m, func(name string) string { return pl.Inputs[name] })
-	after := blueprint.LoginAccess(m, func(name string) string { return revised.Inputs[name] })
-	return !isSubset(before, after)
+	return len(t.p.lostAccess(pl, &revised)) > 0
 }
 
 func isSubset[T comparable](part, whole []T) bool {

@@ -306,3 +306,36 @@ func TestRevocationPassesAHalt(t *testing.T) {
 		}
 	}
 }
+
+func groupModule(version int, config string) string {
+	const user = `"resources":[{"user":{"name":"ann","groups":["{{ values.mode }}"]}},`
+	return strings.Replace(appModule(version, config+" {{ values.mode }}", withValue), `"resources":[`, user, 1)
+}
+
+// failedRevocationFleet returns a fleet in which a value that takes the group "ok" from ann has crashed app on n1.
+func failedRevocationFleet(t *testing.T) (f *fleet, crashes func()) {
+	f = appFleet(t, 3, "", eachNode)
+	f.want(groupModule(2, "one"))
+	f.converge()
+	crashes = f.crashesOn("app", "/etc/app", "one bad")
+	f.setValue("bad", "n1", "n2", "n3")
+	f.runFor(12*time.Minute, crashes)
+	f.expectFiles("/etc/app", "one bad|one ok|one ok")
+	return f, crashes
+}
+
+func TestStalledRevocationTakesEffectWithoutARestart(t *testing.T) {
+	f, crashes := failedRevocationFleet(t)
+	expectGroups := func(want ...string) {
+		t.Helper()
+		d := f.applied("n3")
+		if got := d.Find("user:ann").User.Groups; !slices.Equal(got, want) {
+			t.Fatalf("ann has the groups %v on n3, want %v", got, want)
+		}
+	}
+	expectGroups()
+
+	f.setValue("", "n1", "n2", "n3")
+	f.runFor(2*time.Minute, crashes)
+	expectGroups("ok")
+}

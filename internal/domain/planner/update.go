@@ -8,6 +8,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/blueprint"
 )
 
 // sameWorkload reports whether switching between two versions restarts nothing.
@@ -356,8 +358,8 @@ func (p *plan) setVersion(n *node, pl *api.BlueprintPlacement, version int64) {
 		n.free = n.free.Plus(old.Demand()).Minus(p.versions[versionKey{pl.Module, version}].Demand())
 	}
 	p.assignDisks(n, pl, version)
-	if version > pl.Version {
-		pl.Revocations = nil // the newer version says what access the placement has
+	if version > pl.Version { // the newer version says what access the placement has
+		pl.Revocations = slices.DeleteFunc(slices.Clone(pl.Revocations), func(r resource.Revocation) bool { return !blueprint.FollowsInputs(r) })
 	}
 	pl.Version = version
 }
