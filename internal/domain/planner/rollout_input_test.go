@@ -339,3 +339,10 @@ func TestStalledRevocationTakesEffectWithoutARestart(t *testing.T) {
 	f.runFor(2*time.Minute, crashes)
 	expectGroups("ok")
 }
+
+func TestVersionRepairsAFailedRevocation(t *testing.T) {
+	f, crashes := failedRevocationFleet(t)
+	f.want(groupModule(3, "two"))
+	f.runFor(5*time.Minute, crashes)
+	f.expectFiles("/etc/app", "two bad|two bad|two bad")
+}

@@ -43,11 +43,16 @@ func (mr *moduleRollout) isIdle() bool {
 
 // batchIsTaken reports whether the module's other rollouts leave no room in the batch. A rollout that waits
 // only for probes keeps its place, or a faster one would always get ahead of it. One that is on hold has none.
+// The unverified placements of a stalled one have failed, and another rollout may be what repairs them.
 func (mr *moduleRollout) batchIsTaken() bool {
 	others := 0
 	for _, other := range mr.mod.rollouts() {
-		if other != mr && other.isRollingOut() && !other.isOnHold() {
-			others += other.slotsInUse() + min(other.probes, max(other.updateSlots(), 0))
+		if other == mr || !other.isRollingOut() || other.isOnHold() {
+			continue
+		}
+		others += min(other.probes, max(other.updateSlots(), 0))
+		if other.rollout.State != api.RolloutStalled {
+			others += other.slotsInUse()
 		}
 	}
 	return others > 0 && others+mr.slotsInUse() >= mr.mod.batchSize()
