@@ -346,3 +346,15 @@ func TestVersionRepairsAFailedRevocation(t *testing.T) {
 	f.runFor(5*time.Minute, crashes)
 	f.expectFiles("/etc/app", "two bad|two bad|two bad")
 }
+
+func TestListPassesTheFailingCanaryOfAVersion(t *testing.T) {
+	f := listFleet(t, 5, "reload_on")
+	crashes := f.crashesOn("app", "/etc/app", "bad")
+	f.want(strings.Replace(appModule(3, "bad {{ module.db.addresses }}", clientOfDB+noRollback), "restart_on", "reload_on", 1))
+	f.runFor(time.Minute, crashes)
+	f.want(dbReplicas(2, 2))
+	f.runFor(12*time.Minute, crashes)
+	f.expectRollout(api.RolloutHalted)
+	f.expectInputRollouts()
+	f.expectFiles("/etc/app", "-|-|bad 10.0.0.1,10.0.0.2|10.0.0.1,10.0.0.2|10.0.0.1,10.0.0.2")
+}

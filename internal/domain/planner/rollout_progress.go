@@ -95,8 +95,21 @@ func (p *plan) isJudged(mr *moduleRollout, n *node, pl *api.BlueprintPlacement) 
 	}
 	// A list often changes because something has failed. What was down before, and a node that falls
 	// silent, must not hold up the other placements. The exception is a module that can cut its node off.
-	isExcused := mr.wasNotWorking(n, pl) || !n.isReachable() && !mr.mod.desired.IsConfirmed()
+	isSilent := !n.isReachable() && !mr.mod.desired.IsConfirmed()
+	isExcused := mr.wasNotWorking(n, pl) || mr.mod.isDownAfterChange(pl) || isSilent
 	return !isExcused && (mr.isUpdated(pl) || mr.hasChanged(pl))
+}
+
+// isDownAfterChange reports whether pl has yet to come up with a change that an operator has made.
+func (mod *moduleState) isDownAfterChange(pl *api.BlueprintPlacement) bool {
+	v := pl.Unverified
+	if v == nil || !v.HealthyAt.IsZero() {
+		return false
+	}
+	return slices.ContainsFunc(v.Rollouts, func(id string) bool {
+		mr := mod.findRollout(id)
+		return mr != nil && mr.isRollingOut() && !mr.isAutomatic()
+	})
 }
 
 // hasChanged reports whether the rollout has changed inputs of pl, even if to values that are outdated by now.
