@@ -38,14 +38,16 @@ func (p *plan) findDependents(n *node, indexes []int) (ids []string) {
 }
 
 // watchedDependents returns the indexes of the dependents whose health counts for the node's placement at the
-// given index. One that has since been restarted for a reason of its own answers for itself.
+// given index. One that has since been restarted for a reason of its own answers for itself, but only if it has
+// been healthy with the change. Otherwise any restart would acquit the change that broke it.
 func (p *plan) watchedDependents(n *node, at int) []int {
 	pl := &n.planned.Placements[at]
 	if len(pl.Dependents) == 0 || !p.isBeingJudged(pl.Module) {
 		return nil
 	}
+	wereHealthy := pl.Unverified == nil || !pl.Unverified.HealthyAt.IsZero()
 	return n.selectPlacements(func(other *api.BlueprintPlacement) bool {
-		hasOwnVerdict := other.Unverified != nil && other.Since > pl.Since
+		hasOwnVerdict := wereHealthy && other.Unverified != nil && other.Since > pl.Since
 		return slices.Contains(pl.Dependents, other.ID) && other.Declared() && !hasOwnVerdict
 	})
 }

@@ -59,3 +59,14 @@ func TestDependentThatWasDownDoesNotFailARollout(t *testing.T) {
 	f.runFor(2 * time.Minute)
 	f.expectRollout(api.RolloutCompleted)
 }
+
+func TestRestartOfABrokenDependentDoesNotAcquitAChange(t *testing.T) {
+	f := dependentFleet(t)
+	crashes := f.crashesOn("web", "/etc/app", "bad")
+	f.want(appModule(2, "bad", withValue+noRollback))
+	f.runFor(time.Minute, crashes)
+	f.want(`{module: web, version: 2, place: {each_node: true}, after: [site], resources: [{service: {name: web2}}]}`)
+	f.runFor(12*time.Minute, crashes)
+	f.expectRollout(api.RolloutHalted)
+	f.expectFiles("/etc/app", "bad|ok|ok")
+}
