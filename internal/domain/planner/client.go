@@ -144,6 +144,28 @@ func (p *plan) relist() {
 	}
 }
 
+// leavingBackend returns the name of a replica that must leave node n before a drain stops one of its clients
+// there, or "". That stop would take the room in the budget which the other clients need to get the new list.
+func (p *plan) leavingBackend(n *node) string {
+	if n.isForced() || p.input.previewSkipsWaits {
+		return ""
+	}
+	for at := range n.planned.Placements {
+		backend := &n.planned.Placements[at]
+		isClient := func(pl *api.BlueprintPlacement) bool {
+			inputs := p.inputsInUse(pl)
+			if inputs == nil || pl.Module == backend.Module || !p.stopsForDrain(pl) {
+				return false
+			}
+			return p.moduleState(pl.Module).minimum > 0 && slices.Contains(inputs.interrupting, backend.Module)
+		}
+		if backend.State == api.PlacementMoving && n.anyPlacement(isClient) {
+			return backend.Name
+		}
+	}
+	return ""
+}
+
 // A leaver is a placement that waits for its clients before it stops.
 type leaver struct {
 	n    *node

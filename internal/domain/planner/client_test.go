@@ -84,3 +84,22 @@ func TestHaltedClientIsNamedWithTheWayOut(t *testing.T) {
 	f.expectFiles("/etc/app", "-|-|10.0.0.1|10.0.0.1")
 	f.expectInputRollouts()
 }
+
+func TestDrainOfABackendAndItsClient(t *testing.T) {
+	f := appFleet(t, 3, "", threeReplicas)
+	f.node("n1").Labels = labelsOf("role=db")
+	f.want(dbReplicas(1, 1))
+	f.converge()
+	f.node("n2").Labels = labelsOf("role=db")
+	f.want(appModule(2, "{{ module.db.addresses }}", threeReplicas+`,"after":["db"]`))
+	f.converge()
+
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.runFor(5 * time.Minute)
+	if got := f.node("n1").State; got != api.NodeQuiesced {
+		t.Fatalf("n1 is %s, want quiesced:\n%s", got, f.lastReport())
+	}
+	if got, want := f.appliedFile("n3", "/etc/app"), "10.0.0.2"; got != want {
+		t.Errorf("n3 lists %s, want %s", got, want)
+	}
+}

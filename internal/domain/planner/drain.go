@@ -80,7 +80,7 @@ func (p *plan) quiesce(i int) {
 		p.reportUndrained(n, strings.Join(n.input.Claims, ", ")+" still needs it")
 		return
 	}
-	if name := cmp.Or(n.leavingGuest(), p.leavingDependent(n)); name != "" {
+	if name := cmp.Or(n.leavingGuest(), p.leavingDependent(n), p.leavingBackend(n)); name != "" {
 		p.reportUndrained(n, name+" is still running")
 		return
 	}
