@@ -118,7 +118,7 @@ func stableValue(c api.InputChange) string { return c.From }
 // hasInputs reports whether a placement has the given value of each input that the rollout changes.
 func (mr *moduleRollout) hasInputs(pl *api.BlueprintPlacement, valueOf func(api.InputChange) string) bool {
 	for _, c := range pl.Changes {
-		if current, _ := pl.Input(c.Name); mr.owns(c) && current != valueOf(c) {
+		if current, isUsed := pl.Input(c.Name); isUsed && mr.owns(c) && current != valueOf(c) {
 			return false
 		}
 	}

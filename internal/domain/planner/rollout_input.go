@@ -119,10 +119,10 @@ func (p *plan) inheritChanges(mod *moduleState, last *api.Rollout) {
 	}
 }
 
-// isInEffect reports whether pl has the desired value of change c.
+// isInEffect reports whether pl has the desired value of change c, or no longer uses that input.
 func isInEffect(pl *api.BlueprintPlacement, c api.InputChange) bool {
-	current, _ := pl.Input(c.Name)
-	return current == c.To && !c.Undone
+	current, isUsed := pl.Input(c.Name)
+	return !c.Undone && (current == c.To || !isUsed)
 }
 
 // applyChanges gives pl the inputs that the rollout changes. pl must come from editPlacement.
@@ -162,7 +162,7 @@ func (p *plan) trackInputs() {
 	for v, m := range p.versions {
 		usesInputs[v.name] = usesInputs[v.name] || len(p.inputsOf(m).pinned) > 0
 	}
-	hasInputs := func(pl *api.BlueprintPlacement) bool { return len(pl.Inputs)+len(pl.Secrets) > 0 }
+	hasInputs := func(pl *api.BlueprintPlacement) bool { return len(pl.Inputs)+len(pl.Secrets)+len(pl.Changes) > 0 }
 	for _, name := range sortedKeys(p.moduleStates) {
 		mod := p.moduleStates[name]
 		hasWork := usesInputs[name] || len(mod.inputRollouts) > 0 || p.anyPlacement(mod.placements, hasInputs)
@@ -219,17 +219,18 @@ func (t *inputTracker) track(r placementRef) {
 	if !pl.InDeclaration() || n.mustKeepPlacements() || p.versionOf(pl) == nil {
 		return
 	}
+	changes := t.droppedChanges(n, pl)
 	t.pinInputs(r)
 	if t.mod.desired == nil {
 		return
 	}
 	_, pl = p.resolve(r)
-	var changes []api.InputChange
 	for _, name := range p.inputsInUse(pl).pinned {
 		if c, exists := t.nextChange(n, pl, name); exists {
 			changes = append(changes, c)
 		}
 	}
+	slices.SortFunc(changes, func(a, b api.InputChange) int { return strings.Compare(a.Name, b.Name) })
 	if !slices.Equal(changes, pl.Changes) {
 		t.explainEdit(n, pl)
 		n.editPlacement(r.at).Changes = changes
@@ -237,6 +238,33 @@ func (t *inputTracker) track(r placementRef) {
 	}
 	p.checkDataPath(r)
 	p.withholdRevoked(t.mod, r)
+}
+
+// droppedChanges returns the changes of the labels and values that pl, on node n, used before it got the version of
+// the module's rollout. That version does not use them, but a rollback has to restore them with the old one.
+func (t *inputTracker) droppedChanges(n *node, pl *api.BlueprintPlacement) (all []api.InputChange) {
+	version, pinned := &t.mod.moduleRollout, t.p.inputsInUse(pl).pinned
+	for _, c := range pl.Changes {
+		if version.owns(c) && !slices.Contains(pinned, c.Name) {
+			all = append(all, c)
+		}
+	}
+	if !version.isRollingOut() || version.rollout.RollbackOf != "" {
+		return all
+	}
+	// The placement may have got the version before the change of such an input was recorded.
+	for name, value := range pl.Inputs {
+		isDropped := module.IsNodeVariable(name) && !slices.Contains(pinned, name)
+		isRecorded := slices.ContainsFunc(all, func(c api.InputChange) bool { return c.Name == name })
+		if !isDropped || isRecorded {
+			continue
+		}
+		c := api.InputChange{Rollout: version.rollout.ID, Name: name, From: value, To: n.variable(name)}
+		if c.From != c.To && !t.p.revokesIn(version.rollout.From.Version, pl, c) {
+			all = append(all, c)
+		}
+	}
+	return all
 }
 
 // explainEdit reports that the records of pl change, unless the plan has something to report already.
@@ -360,9 +388,16 @@ func (t *inputTracker) revokes(pl *api.BlueprintPlacement, c api.InputChange) bo
 	if !module.IsNodeVariable(c.Name) {
 		return false
 	}
-	revised := *pl
+	return t.p.revokesIn(pl.Version, pl, c)
+}
+
+// revokesIn reports whether the change c of a label or value takes access away from pl, if pl has the given version.
+func (p *plan) revokesIn(version int64, pl *api.BlueprintPlacement, c api.InputChange) bool {
+	before := *pl
+	before.Version = version
+	revised := before
 	revised.SetInput(c.Name, c.To)
-	return len(t.p.lostAccess(pl, &revised)) > 0
+	return len(p.lostAccess(&before, &revised)) > 0
 }
 
 func isSubset[T comparable](part, whole []T) bool {

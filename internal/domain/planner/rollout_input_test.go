@@ -358,3 +358,16 @@ func TestListPassesTheFailingCanaryOfAVersion(t *testing.T) {
 	f.expectInputRollouts()
 	f.expectFiles("/etc/app", "-|-|bad 10.0.0.1,10.0.0.2|10.0.0.1,10.0.0.2|10.0.0.1,10.0.0.2")
 }
+
+func TestRollbackRestoresAValueThatTheFailedVersionDropped(t *testing.T) {
+	f := appFleet(t, 3, "one {{ values.mode }}", withValue)
+	f.want(appModule(2, "bad", eachNode))
+	f.setValue("new", "n1", "n2", "n3")
+	f.runFor(12*time.Minute, f.crashesOn("app", "/etc/app", "bad"))
+	f.expectFiles("/etc/app", "one ok|one ok|one ok")
+
+	f.want(appModule(3, "three", eachNode))
+	f.runFor(2 * time.Minute)
+	f.expectRollout(api.RolloutCompleted)
+	f.expectFiles("/etc/app", "three|three|three")
+}
