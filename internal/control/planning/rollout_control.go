@@ -252,6 +252,11 @@ func (s *Service) transitionRollout(
 				return err
 			}
 		}
+		if c.event == lifecycle.UndoRollout && r.Kind == api.RolloutInputs {
+			if reason := planner.InputRollbackBlocker(c.fleet, r); reason != "" {
+				return c.refuse(r, "%s; to accept that, set the earlier value again with --abandon-data %s", reason, r.Module)
+			}
+		}
 		if c.event == lifecycle.UndoRollout {
 			// In a dry run, describe what the undo would do.
 			if err := assumeUndo(ctx, t, r); err != nil {

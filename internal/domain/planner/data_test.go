@@ -192,6 +192,13 @@ func TestVariableThatMovesData(t *testing.T) {
 			expect("two", false)
 			f.confirm(func() { set(f.node("a"), "three") })
 			expect("three", false)
+
+			if variable != "node.hostname" { // its rollout is gone
+				got := planner.InputRollbackBlocker(f.input(), *planner.ChooseRollout(f.target, "wiki"))
+				if want := "would leave its data behind"; !strings.Contains(got, want) {
+					t.Errorf("the obstacle to an undo is %q, want one with %q", got, want)
+				}
+			}
 		})
 	}
 }

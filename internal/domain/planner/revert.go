@@ -241,6 +241,24 @@ func RollbackBlocker(in Input, m *module.Module) string {
 	return p.rollbackBlocker(p.moduleState(m.Name), m)
 }
 
+// InputRollbackBlocker returns why a placement cannot return to the inputs that it had before rollout r, or "".
+func InputRollbackBlocker(in Input, r api.Rollout) string {
+	p := loadPlan(&in, newInvalidDeclarations())
+	mr := &moduleRollout{mod: p.moduleState(r.Module), rollout: &r}
+	for _, placement := range mr.mod.placements {
+		n, pl := p.resolve(placement)
+		if pl.HasEnded() || !mr.covers(pl) {
+			continue
+		}
+		restored := *pl
+		mr.setInputs(&restored, stableValue)
+		if _, data := movedData(pl, p.versionOf(pl), restored.Inputs); data != "" {
+			return fmt.Sprintf("%s on %s would leave its data behind (%s)", pl.Name, n.title(), data)
+		}
+	}
+	return ""
+}
+
 func (p *plan) rollbackBlocker(mod *moduleState, m *module.Module) string {
 	for _, r := range mod.placements {
 		n, pl := p.resolve(r)
