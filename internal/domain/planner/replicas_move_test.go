@@ -165,3 +165,13 @@ func TestClusterGrowsByRestartingItsMembers(t *testing.T) {
 		}
 	}
 }
+
+func TestVersionFollowsAScaleUpThatLacksRoom(t *testing.T) {
+	f := appFleet(t, 2, "a", `"place":{"replicas":2}`)
+	f.want(appModule(2, "a", `"place":{"replicas":4}`))
+	f.runFor(12 * time.Minute)
+	f.expectRollout(api.RolloutStalled)
+	f.want(appModule(3, "b", `"place":{"replicas":4}`))
+	f.runFor(2 * time.Minute)
+	f.expectFiles("/etc/app", "b|b")
+}

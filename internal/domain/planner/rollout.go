@@ -300,8 +300,11 @@ func (p *plan) stableVersion(mod *moduleState) (stable int64) {
 				stable = pl.Version
 			}
 		}
-	case last.State == api.RolloutCompleted,
-		(last.From.Version == 0 || last.State == api.RolloutStalled) && p.isMostlyVerified(mod, last.To.Version):
+	case last.State == api.RolloutCompleted:
+		stable = last.To.Version
+	case p.changesOnlyRule(last): // the default minimum must go on following the replicas that were reached
+		stable = last.From.Version
+	case (last.From.Version == 0 || last.State == api.RolloutStalled) && p.isMostlyVerified(mod, last.To.Version):
 		stable = last.To.Version
 	default:
 		stable = last.From.Version
@@ -310,6 +313,17 @@ func (p *plan) stableVersion(mod *moduleState) (stable int64) {
 		return 0
 	}
 	return stable
+}
+
+// changesOnlyRule reports whether the versions of rollout r differ only in their placement rules.
+func (p *plan) changesOnlyRule(r *api.Rollout) bool {
+	from, to := p.versions[versionKey{r.Module, r.From.Version}], p.versions[versionKey{r.Module, r.To.Version}]
+	if from == nil || to == nil {
+		return false
+	}
+	moved := from.WithRuleOf(to)
+	moved.Version = to.Version
+	return moved.Equal(to)
 }
 
 // isMostlyVerified reports whether more than half of a module's running placements are verified with
