@@ -82,10 +82,36 @@ func (p *plan) lastingConflict(n *node, pl *api.BlueprintPlacement, m *module.Mo
 	return p.conflictsOf(m)[versionKey{pl.Module, desired.Version}].what
 }
 
-// swapResources updates placement r together with the placements that it waits for, if one of those waits
-// for r in turn. It returns what r must still wait for, or "". reason is what updateBlocker has said of r.
+// handOverWait returns why pl must keep its version on node n until another module takes over one of its files or
+// services, or "". The resource would otherwise be missing in between. The other module's update then takes pl
+// along; see swapResources.
+func (p *plan) handOverWait(mr *moduleRollout, n *node, pl *api.BlueprintPlacement) string {
+	if !mr.changesVersion() || mr.isForced() || mr.mod.desired.Surges() {
+		return ""
+	}
+	for at := range n.planned.Placements {
+		other := &n.planned.Placements[at]
+		taker := p.moduleState(other.Module)
+		if taker.desired == nil || !taker.isRollingOut() || taker.desired.Surges() {
+			continue
+		}
+		isDue := other.Version != taker.target && runsInPlace(other)
+		if !isDue || p.isUnwanted(n, other, taker.desired) {
+			continue
+		}
+		c := p.heldAgainst(n, pl, taker.desired)
+		if c.what != "" && !c.isPort && isEndingConflict(p.updateBlocker(n, other, taker.desired)) {
+			return "it keeps " + c.what + " until " + taker.name + " takes that over"
+		}
+	}
+	return ""
+}
+
+// swapResources updates placement r together with the placements that it waits for, so that their resources change
+// hands in one declaration. It returns what r must still wait for, or "". reason is what updateBlocker has said of r.
 func (p *plan) swapResources(r placementRef, reason rejection) string {
-	n, wait, isCycle := &p.nodes[r.node], "its node is "+reason.String(), false
+	n, wait := &p.nodes[r.node], "its node is "+reason.String()
+	isCycle, mayLeave := false, false
 	members, restarted, dependents := []int{r.at}, []int(nil), map[int][]string{} // by the placements' indexes on n
 	for i := 0; i < len(members); i++ {
 		pl := &n.planned.Placements[members[i]]
@@ -93,6 +119,7 @@ func (p *plan) swapResources(r placementRef, reason rejection) string {
 		if mod.desired == nil || pl.Version == mod.target || !runsInPlace(pl) {
 			return wait
 		}
+		mayLeave = mayLeave || mod.desired.Surges() || p.isUnwanted(n, pl, mod.desired)
 		_, pace := p.updateWait(&mod.moduleRollout, n, members[i])
 		blocker := p.revisionBlocker(&mod.moduleRollout, n, pl)
 		if pace != "" || blocker != nil && !isEndingConflict(blocker) {
@@ -111,7 +138,7 @@ func (p *plan) swapResources(r placementRef, reason rejection) string {
 		indexes := p.withRestartedNeighbors(n, members[i], mod.revised(pl))
 		restarted, dependents[members[i]] = append(restarted, indexes...), p.findDependents(n, indexes)
 	}
-	if !isCycle {
+	if mayLeave && !isCycle {
 		return wait
 	}
 	restarted = slices.Compact(slices.Sorted(slices.Values(restarted)))

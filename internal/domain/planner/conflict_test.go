@@ -96,3 +96,27 @@ func TestResourcePassesBetweenModules(t *testing.T) {
 		}
 	}
 }
+
+func TestFileIsNeverMissingWhileItChangesHands(t *testing.T) {
+	const file = `{file: {path: /etc/x, template: OWNER}}`
+	for _, names := range [][2]string{{"a", "b"}, {"b", "a"}} {
+		from, to := names[0], names[1]
+		t.Run(from+" to "+to, func(t *testing.T) {
+			f := appFleet(t, 3, "", eachNode)
+			f.want(ownerModule(from, 1, file))
+			f.want(ownerModule(to, 1))
+			f.converge()
+			f.want(ownerModule(from, 2))
+			f.want(strings.Replace(ownerModule(to, 2, file), "place:", "rollout: {min_healthy: 1m}, place:", 1))
+			f.runFor(5*time.Minute, func() {
+				for _, n := range f.nodes {
+					if f.appliedFile(n.ID, "/etc/x") == "-" {
+						t.Fatalf("%s lacks the file:\n%s", n.ID, f.lastReport())
+					}
+				}
+			})
+			f.expectEverywhere(from, 2)
+			f.expectEverywhere(to, 2)
+		})
+	}
+}

@@ -228,6 +228,10 @@ func (p *plan) updateInPlace(mr *moduleRollout, r placementRef) {
 		}
 		return
 	}
+	if reason := p.handOverWait(mr, n, pl); reason != "" {
+		wait(reason)
+		return
+	}
 	s := stop{cause: cause, n: n, indexes: p.withRestartedNeighbors(n, r.at, mr.revised(pl)), forced: mr.isForced()}
 	isPaced := cause.inRollout && !mr.isForced()
 	if isPaced && !p.isWithdrawalRunning(n, r.at, 0) {
