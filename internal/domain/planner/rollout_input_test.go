@@ -306,3 +306,68 @@ func TestRevocationPassesAHalt(t *testing.T) {
 		}
 	}
 }
+
+func groupModule(version int, config string) string {
+	const user = `"resources":[{"user":{"name":"ann","groups":["{{ values.mode }}"]}},`
+	return strings.Replace(appModule(version, config+" {{ values.mode }}", withValue), `"resources":[`, user, 1)
+}
+
+// failedRevocationFleet returns a fleet in which a value that takes the group "ok" from ann has crashed app on n1.
+func failedRevocationFleet(t *testing.T) (f *fleet, crashes func()) {
+	f = appFleet(t, 3, "", eachNode)
+	f.want(groupModule(2, "one"))
+	f.converge()
+	crashes = f.crashesOn("app", "/etc/app", "one bad")
+	f.setValue("bad", "n1", "n2", "n3")
+	f.runFor(12*time.Minute, crashes)
+	f.expectFiles("/etc/app", "one bad|one ok|one ok")
+	return f, crashes
+}
+
+func TestStalledRevocationTakesEffectWithoutARestart(t *testing.T) {
+	f, crashes := failedRevocationFleet(t)
+	expectGroups := func(want ...string) {
+		t.Helper()
+		d := f.applied("n3")
+		if got := d.Find("user:ann").User.Groups; !slices.Equal(got, want) {
+			t.Fatalf("ann has the groups %v on n3, want %v", got, want)
+		}
+	}
+	expectGroups()
+
+	f.setValue("", "n1", "n2", "n3")
+	f.runFor(2*time.Minute, crashes)
+	expectGroups("ok")
+}
+
+func TestVersionRepairsAFailedRevocation(t *testing.T) {
+	f, crashes := failedRevocationFleet(t)
+	f.want(groupModule(3, "two"))
+	f.runFor(5*time.Minute, crashes)
+	f.expectFiles("/etc/app", "two bad|two bad|two bad")
+}
+
+func TestListPassesTheFailingCanaryOfAVersion(t *testing.T) {
+	f := listFleet(t, 5, "reload_on")
+	crashes := f.crashesOn("app", "/etc/app", "bad")
+	f.want(strings.Replace(appModule(3, "bad {{ module.db.addresses }}", clientOfDB+noRollback), "restart_on", "reload_on", 1))
+	f.runFor(time.Minute, crashes)
+	f.want(dbReplicas(2, 2))
+	f.runFor(12*time.Minute, crashes)
+	f.expectRollout(api.RolloutHalted)
+	f.expectInputRollouts()
+	f.expectFiles("/etc/app", "-|-|bad 10.0.0.1,10.0.0.2|10.0.0.1,10.0.0.2|10.0.0.1,10.0.0.2")
+}
+
+func TestRollbackRestoresAValueThatTheFailedVersionDropped(t *testing.T) {
+	f := appFleet(t, 3, "one {{ values.mode }}", withValue)
+	f.want(appModule(2, "bad", eachNode))
+	f.setValue("new", "n1", "n2", "n3")
+	f.runFor(12*time.Minute, f.crashesOn("app", "/etc/app", "bad"))
+	f.expectFiles("/etc/app", "one ok|one ok|one ok")
+
+	f.want(appModule(3, "three", eachNode))
+	f.runFor(2 * time.Minute)
+	f.expectRollout(api.RolloutCompleted)
+	f.expectFiles("/etc/app", "three|three|three")
+}

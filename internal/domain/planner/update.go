@@ -8,6 +8,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/blueprint"
 )
 
 // sameWorkload reports whether switching between two versions restarts nothing.
@@ -226,6 +228,10 @@ func (p *plan) updateInPlace(mr *moduleRollout, r placementRef) {
 		}
 		return
 	}
+	if reason := p.handOverWait(mr, n, pl); reason != "" {
+		wait(reason)
+		return
+	}
 	s := stop{cause: cause, n: n, indexes: p.withRestartedNeighbors(n, r.at, mr.revised(pl)), forced: mr.isForced()}
 	isPaced := cause.inRollout && !mr.isForced()
 	if isPaced && !p.isWithdrawalRunning(n, r.at, 0) {
@@ -356,8 +362,8 @@ func (p *plan) setVersion(n *node, pl *api.BlueprintPlacement, version int64) {
 		n.free = n.free.Plus(old.Demand()).Minus(p.versions[versionKey{pl.Module, version}].Demand())
 	}
 	p.assignDisks(n, pl, version)
-	if version > pl.Version {
-		pl.Revocations = nil // the newer version says what access the placement has
+	if version > pl.Version { // the newer version says what access the placement has
+		pl.Revocations = slices.DeleteFunc(slices.Clone(pl.Revocations), func(r resource.Revocation) bool { return !blueprint.FollowsInputs(r) })
 	}
 	pl.Version = version
 }
