@@ -351,10 +351,8 @@ func rolloutFailure(r api.Rollout) error {
 		hint = "the placements return to the earlier value; see muster rollout ls " + r.Module
 	case r.State.Ended():
 		hint = "muster rollout ls " + cmp.Or(r.Module, "--all")
-	case r.State == api.RolloutHalted && r.Kind == api.RolloutInputs:
+	case r.State == api.RolloutHalted && r.Module != "":
 		hint = work.HaltAdvice(&r)
-	case r.State == api.RolloutHalted && r.Kind == api.RolloutModule:
-		hint = "add a corrected version, retry with muster rollout resume " + ref + ", or roll back with muster rollout undo " + ref
 	case r.State == api.RolloutHalted && r.Kind == api.RolloutOwn:
 		hint = "set a corrected declaration, retry with muster rollout resume " + ref + ", or roll back with muster rollout undo " + ref
 	case r.State == api.RolloutHalted:

@@ -194,7 +194,9 @@ func RolloutExit(r *api.Rollout) Exit {
 		return Exit{"once the cause is fixed", "rollout resume " + ref}
 	case r.Kind == api.RolloutModule && r.From.Version == 0:
 		return ModuleExit(r.Module)
-	case r.Module != "" && !r.CanBeUndone():
+	case r.Own.Progress.Recovering: // it may be an undo itself, which cannot be undone
+		return Exit{"to declare other resources", "machine config set " + r.Own.NodeID + " FILE"}
+	case r.Automatic, r.Module != "" && !r.CanBeUndone(): // an earlier list names members that are gone or leaving
 		return Exit{"to override the disruption budget", "rollout resume " + ref + " --force --reason REASON"}
 	}
 	return Exit{"to abandon the rollout", "rollout undo " + ref}

@@ -1,0 +1,25 @@
+package work
+
+import (
+	"testing"
+
+	"muster.internal/api"
+)
+
+func TestRolloutExitAdvisesUndoOnlyWhereItHelps(t *testing.T) {
+	value := api.Rollout{ID: "r1", Kind: api.RolloutInputs, Module: "app", State: api.RolloutStalled}
+	list := value
+	list.Automatic = true
+	ownUndo := api.Rollout{ID: "r1", Kind: api.RolloutOwn, State: api.RolloutProgressing}
+	ownUndo.Own = api.OwnChange{NodeID: "n1", Progress: api.OwnProgress{Recovering: true}}
+
+	for want, r := range map[string]api.Rollout{
+		"rollout undo r1": value,
+		"rollout resume r1 --force --reason REASON": list,
+		"machine config set n1 FILE":                ownUndo,
+	} {
+		if got := RolloutExit(&r).Command; got != want {
+			t.Errorf("RolloutExit advises %q, want %q", got, want)
+		}
+	}
+}
