@@ -309,11 +309,13 @@ impact and asks first. To end either override, pause the rollout and resume it.`
 			if err != nil {
 				return err
 			}
-			done := WaitForRollout(a, f, &r)
 			if r.State == api.RolloutCompleted && r.WithholdsInputs() { // another rollout tries them again
-				done = WaitForInputs(a, f, r.Inputs)
+				return a.PrintResultAndWait(c.Context(), &r, WaitForInputs(a, f, r.Inputs), func(w io.Writer) {
+					fmt.Fprintf(w, "%s tries the change of %s again\n", display.Clean(r.Module), display.Clean(api.DescribeInputs(r.Inputs)))
+					PrintRolloutHint(a, r.Module)
+				})
 			}
-			return a.PrintResultAndWait(c.Context(), &r, done, func(w io.Writer) { printRolloutResult(a, w, r) })
+			return a.PrintResultAndWait(c.Context(), &r, WaitForRollout(a, f, &r), func(w io.Writer) { printRolloutResult(a, w, r) })
 		}),
 	}
 	c.Flags().BoolVar(&req.Force, "force", false, "ignore the disruption budget, the batch size and failures")
