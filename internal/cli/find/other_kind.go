@@ -135,7 +135,7 @@ func (o object) related(ctx context.Context, f api.Fleet, want Kind) (all []choi
 		case KindErasure:
 			return erasuresOf(ctx, f, o.node.id)
 		case KindRollout:
-			if all, err = rebootsOf(ctx, f, o.node.id); err != nil {
+			if all, err = nodeRolloutsOf(ctx, f, o.node.id); err != nil {
 				return nil, err
 			}
 		}
@@ -174,12 +174,12 @@ func erasuresOf(ctx context.Context, f api.Fleet, nodeID string) (all []choice, 
 	return all, err
 }
 
-// rebootsOf returns the reboot and patch rollouts that include a node: the newest such rollout, and any
-// older rollouts that have not ended.
-func rebootsOf(ctx context.Context, f api.Fleet, nodeID string) (all []choice, err error) {
+// nodeRolloutsOf returns the rollouts that reboot or patch a node, or change its own resources: the newest
+// such rollout, and any older rollouts that have not ended.
+func nodeRolloutsOf(ctx context.Context, f api.Fleet, nodeID string) (all []choice, err error) {
 	rollouts, err := api.All(ctx, f.Rollouts, api.RolloutFilter{})
 	for _, r := range rollouts {
-		hasNode := slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.ID == nodeID })
+		hasNode := r.Own.NodeID == nodeID || slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.ID == nodeID })
 		if hasNode && (len(all) == 0 || !r.State.Ended()) {
 			all = append(all, choice{r.ID, fmt.Sprintf("%s (%s, %s)", api.ShortID(r.ID), r.Kind, r.State)})
 		}
