@@ -360,6 +360,11 @@ func generationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Cond
 			return display.Clean(fmt.Sprintf("node %s to apply %s: %s", name, line.Ref, line.Reason)), nil
 		}
 		if err := applyFailure(name, r.Report.Outcome); err != nil {
+			hasFailed := func(l resource.Line) bool { return l.Outcome == resource.OutcomeFailed }
+			if i := slices.IndexFunc(r.Report.Lines, hasFailed); i >= 0 {
+				line := r.Report.Lines[i]
+				err = fmt.Errorf("%w: %s: %s", err, display.Clean(string(line.Ref)), display.Clean(line.Reason))
+			}
 			for _, remedy := range explain.Remedies(n.Ref(), r.Report) {
 				err = fmt.Errorf("%w; %s", err, display.Clean(remedy))
 			}
