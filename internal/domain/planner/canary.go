@@ -29,15 +29,15 @@ func (mr *moduleRollout) canaryPassed() bool {
 	return !mr.isFirst() && c.verified > 0 && c.outdated+c.inFlight == 0
 }
 
-// chooseStartRevision chooses what new placements run. Until the canary has passed, and
-// while the rollout is paused or halted, they get the last revision that is known to work, so that a
+// chooseStartVersion chooses what new placements run. Until the canary has passed, and
+// while the rollout is paused or halted, they get the last version that is known to work, so that a
 // failed version does not spread through new nodes or replacements.
-func (p *plan) chooseStartRevision(mod *moduleState) {
+func (p *plan) chooseStartVersion(mod *moduleState) {
 	mod.startVersion = mod.desired
 	if mod.rollout == nil {
 		return
 	}
-	// If the module has no placements, its stable revision may not fit any node, so use the desired one.
+	// If the module has no placements, its stable version may not fit any node, so use the desired one.
 	neverRan := mod.progress.total == 0 && mod.rollout.Started == 0
 	if !mod.isOnHold() && (mod.canaryPassed() || neverRan) {
 		return
@@ -50,11 +50,11 @@ func (p *plan) chooseStartRevision(mod *moduleState) {
 	}
 }
 
-// mayGetDesiredRevision reports whether a stopped placement on node n may get the module's desired
+// mayGetDesiredVersion reports whether a stopped placement on node n may get the module's desired
 // version. It may if the rollout's first trial (the canary) has passed, and the rollout is not
 // paused or halted. On an unreachable node it also waits for the rollout to end, because the desired
 // version may turn out to be faulty before the node returns.
-func (mod *moduleState) mayGetDesiredRevision(n *node) bool {
+func (mod *moduleState) mayGetDesiredVersion(n *node) bool {
 	if mod.startVersion != mod.desired || mod.isOnHold() {
 		return false
 	}
@@ -76,7 +76,7 @@ func (p *plan) isSurplusCanary(mod *moduleState, pl *api.BlueprintPlacement) boo
 // placement pl, and the module has no running placement that could be its canary. The update must
 // not wait then, or the key would keep working for as long as the node is drained.
 func (p *plan) revokesWithoutCanary(mod *moduleState, pl *api.BlueprintPlacement) bool {
-	if c := &mod.progress; mod.isOnHold() || c.outdated+c.updated > 0 {
+	if mod.isOnHold() || !mod.progress.lacksCanary() {
 		return false
 	}
 	kept := blueprint.Keys(mod.desired)

@@ -128,7 +128,7 @@ func (p *plan) keepUnlisted(s stop) {
 	}
 }
 
-// relist ends the absence from the lists of each placement that has stopped, or is no longer to stop.
+// relist clears Unlisted on each placement that has stopped, or is no longer to stop.
 func (p *plan) relist() {
 	byPosition := func(a, b placementRef) int { return cmp.Or(cmp.Compare(a.node, b.node), cmp.Compare(a.at, b.at)) }
 	for _, r := range slices.SortedFunc(maps.Keys(p.unlisted), byPosition) {

@@ -49,8 +49,8 @@ func (mod *moduleState) isStuck() bool {
 // missingRevocations returns the revocations that placement pl on node n needs, and does not have yet.
 func (p *plan) missingRevocations(n *node, pl *api.BlueprintPlacement) (added []resource.Revocation) {
 	mod := p.moduleState(pl.Module)
-	isHeld := n.isConfigPaused() || mod.isStuck() && pl.Version != mod.target
-	if !pl.InDeclaration() || !isHeld {
+	cannotUpdate := n.isConfigPaused() || mod.isStuck() && pl.Version != mod.target
+	if !pl.InDeclaration() || !cannotUpdate {
 		return nil
 	}
 	granted := blueprint.LoginAccess(p.versionOf(pl), func(name string) string { return pl.Inputs[name] })
@@ -60,8 +60,8 @@ func (p *plan) missingRevocations(n *node, pl *api.BlueprintPlacement) (added []
 	kept := blueprint.LoginAccess(p.unheldVersion(n, pl), func(name string) string {
 		// A value that takes access away has a rollout of its own. Only a restart on a paused node holds that up.
 		value, isPinned := pl.Inputs[name]
-		isHeld := n.isConfigPaused() && slices.Contains(p.inputsInUse(pl).interrupting, name)
-		if isPinned && !isHeld {
+		awaitsResume := n.isConfigPaused() && slices.Contains(p.inputsInUse(pl).interrupting, name)
+		if isPinned && !awaitsResume {
 			return value
 		}
 		return n.variable(name)
@@ -90,7 +90,7 @@ func (p *plan) unheldVersion(n *node, pl *api.BlueprintPlacement) *module.Module
 		return nil
 	}
 	// The desired version waits for its canary as it does elsewhere, unless no other placement can be that.
-	if c := p.measureProgress(&mod.moduleRollout); mod.canaryPassed() || c.outdated+c.updated == 0 {
+	if c := p.measureProgress(&mod.moduleRollout); mod.canaryPassed() || c.lacksCanary() {
 		return mod.desired
 	}
 	return p.versionOf(pl)

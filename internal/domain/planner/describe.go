@@ -101,8 +101,8 @@ func ChooseRollout(b *api.Blueprint, name string) (chosen *api.Rollout) {
 			chosen = r
 			continue
 		}
-		yields := chosen.State.Ended() || chosen.Kind == api.RolloutInputs
-		if rank(r) == rank(chosen) && yields && !r.StartedAt.Before(chosen.StartedAt) {
+		givesWayToNewer := chosen.State.Ended() || chosen.Kind == api.RolloutInputs
+		if rank(r) == rank(chosen) && givesWayToNewer && !r.StartedAt.Before(chosen.StartedAt) {
 			chosen = r
 		}
 	}
@@ -130,15 +130,15 @@ func RolloutsOfInputs(in Input, f api.RolloutFilter) (all []api.Rollout) {
 			}
 		}
 	}
+	stored := cmp.Or(in.Parent, new(api.Blueprint)).Rollouts
 	for _, r := range next.Rollouts {
 		if !ids[r.ID] {
 			continue
 		}
-		stored := cmp.Or(in.Parent, new(api.Blueprint)).Rollouts
 		if i := slices.IndexFunc(stored, func(other api.Rollout) bool { return other.ID == r.ID }); i >= 0 {
 			r = stored[i]
 		} else {
-			r.ID = ""
+			r.ID = "" // the planner has yet to start it
 		}
 		all = append(all, r)
 	}
@@ -200,8 +200,8 @@ func describeCurrent(in Input, r api.Rollout) api.RolloutDetail {
 	return d
 }
 
-// placementProgress returns how far one placement is in a rollout. The
-// result reason says why the placement is unavailable, or why the rollout skips it for now.
+// placementProgress returns how far one placement is in a rollout. The result reason says why the
+// placement is unavailable, or why the rollout skips it for now.
 func (p *plan) placementProgress(mr *moduleRollout, r placementRef) (progress api.PlacementProgress, reason string) {
 	n, pl := p.resolve(r)
 	m := p.versionOf(pl)

@@ -167,7 +167,7 @@ func (p *plan) affectedModules() (usesChangedList, usesOwnAddress map[versionKey
 			}
 			switch {
 			case slices.Contains(p.inputsOf(m).pinned, blueprint.InputKey(name)):
-				// A change of this variable restarts the placement, which a rollout handles.
+				// Only a rollout changes this variable.
 			case !isList:
 				usesOwnAddress[v] = usesOwnAddress[v] || name == "node.address" || name == "node.hostname"
 			case group == module.Fleet, p.moduleStates[group] != nil && p.moduleStates[group].changedNode != noNode:

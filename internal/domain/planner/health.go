@@ -82,9 +82,10 @@ func Health(in Input) api.FleetHealth {
 			s.Desired = max(fixed-stopped.count(name), 0)
 		}
 		for _, r := range b.Rollouts {
-			// The rollout of the version comes first in the list, and first in importance until it has ended.
-			isChosen := r.Kind == api.RolloutInputs && !r.Automatic && !r.State.Ended()
-			isShown := r.Kind == api.RolloutModule || isChosen && s.Rollout.Ended()
+			// Show the rollout of the version, which comes first in the list. Once that has ended, show an
+			// operator's unfinished change of an input.
+			isOpenChange := r.Kind == api.RolloutInputs && !r.Automatic && !r.State.Ended()
+			isShown := r.Kind == api.RolloutModule || isOpenChange && s.Rollout.Ended()
 			if r.Module == name && isShown {
 				s.Rollout = r.State
 			}

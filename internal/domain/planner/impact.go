@@ -13,7 +13,7 @@ import (
 )
 
 // This file reviews a change before it is stored. It finds the outcome of the planner's input before and
-// after the change, and holds only the difference against the change.
+// after the change, and reports only what differs between the two.
 
 // A Review is what a change would do to the placements.
 type Review struct {
@@ -207,7 +207,7 @@ func refusedEverywhere(mod *moduleState, old, next *outcome) (cause string) {
 			continue
 		}
 		reason := next.updateBlocker(n, pl, mod.desired)
-		if next.updatesBySurge(&mod.moduleRollout, pl) || next.mayPass(reason, mod.desired) {
+		if next.updatesBySurge(&mod.moduleRollout, pl) || next.mayEndByItself(reason, mod.desired) {
 			return ""
 		}
 		oldNode, oldPlacement := old.resolve(r)
@@ -225,8 +225,8 @@ func (o *outcome) blamesOthers(n *node, name string) bool {
 	return len(offending) > 0 && !slices.Contains(offending, name)
 }
 
-// mayPass reports whether a node's reason to reject version m may end without an operator.
-func (p *plan) mayPass(reason rejection, m *module.Module) bool {
+// mayEndByItself reports whether a node's reason to reject version m may end without an operator.
+func (p *plan) mayEndByItself(reason rejection, m *module.Module) bool {
 	if detailed, isDetailed := reason.(detailedRejection); isDetailed {
 		reason = detailed.kind
 	}

@@ -54,10 +54,10 @@ func (p *plan) noteOwnProgress(r *api.Rollout, text string) {
 
 // advanceOwnRollout completes or halts r, or reports what it waits for. It ignores rollouts of other kinds.
 func (p *plan) advanceOwnRollout(r *api.Rollout) {
-	n, progress, before := p.findNode(r.Own.NodeID), &r.Own.Progress, r.Own.Progress
 	if r.Kind != api.RolloutOwn || r.State.Ended() {
 		return
 	}
+	n, progress, before := p.findNode(r.Own.NodeID), &r.Own.Progress, r.Own.Progress
 	generation := n.input.OwnChange.Generation
 	if generation != before.Generation { // the first attempt begins, or an operator has asked for another
 		*progress = api.OwnProgress{Generation: generation, Recovering: before.Recovering || before.Generation != 0}

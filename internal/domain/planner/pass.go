@@ -231,7 +231,7 @@ func loadPlanIn(memory *passMemory, in *Input, invalid *invalidDeclarations) *pl
 }
 
 // settleDesired is the second phase. It decides which placements and guests still belong to a desired
-// module, and which revision each module runs. It needs the health and the counts of loadPlan.
+// module, and which version each module runs. It needs the health and the counts of loadPlan.
 func (p *plan) settleDesired() {
 	// After a restore of the database, holdBackAccepted declares placements as stopped if another node
 	// may be running a copy of them. placeModules starts them again once that is safe.
@@ -254,7 +254,7 @@ func (p *plan) settleDesired() {
 }
 
 // placeModules is the third phase. It creates, starts, moves and removes placements until each
-// module is where it should be. It needs each module's rollout and the revision for new placements,
+// module is where it should be. It needs each module's rollout and the version for new placements,
 // from settleDesired.
 func (p *plan) placeModules() {
 	// Capacity goes first to the base modules, without which a node never enters service, and last to
@@ -269,8 +269,9 @@ func (p *plan) placeModules() {
 }
 
 // disrupt is the fourth phase. It offers what is left of the disruption budget to reboots, then
-// drains and removals, then updates, and then requested restarts. It needs placeModules to have marked the replicas that move to another node and the virtual
-// machines that cannot move, because a drain stops only what does not move.
+// drains and removals, then updates, and then requested restarts. It needs placeModules to have marked
+// the replicas that move to another node and the virtual machines that cannot move, because a drain
+// stops only what does not move.
 func (p *plan) disrupt() {
 	p.advanceReboots()
 	for _, i := range p.inRequestOrder() {
@@ -286,7 +287,7 @@ func (p *plan) disrupt() {
 
 	// settleDesired has already called this, but the removals above may have completed a scale-down. The
 	// operator's permission to give up the data of the remaining replicas must then be canceled, before
-	// trackInputs can change the path of that data.
+	// a changed input can give that data another path.
 	p.withdrawAbandonments()
 
 	// trackInputs needs the lists of each module's members, which are final only now. The rollouts that it

@@ -322,9 +322,9 @@ func (p *plan) startSuspended(mod *moduleState, r placementRef) bool {
 	p.advanceRunState(n, pl, lifecycle.StartPlacement)
 	// Decide whether the placement gets the module version that new placements get.
 	// One that has run before keeps its old version until the rollout has shown that the desired one works.
-	takesStartRevision := !hasRun || mod.mayGetDesiredRevision(n) || p.isSurplusCanary(mod, pl)
-	takesStartRevision = takesStartRevision && !n.input.Paused
-	if takesStartRevision && (pl.Version == mod.startVersion.Version || p.updateBlocker(n, pl, mod.startVersion) == nil) {
+	takesStartVersion := !hasRun || mod.mayGetDesiredVersion(n) || p.isSurplusCanary(mod, pl)
+	takesStartVersion = takesStartVersion && !n.input.Paused
+	if takesStartVersion && (pl.Version == mod.startVersion.Version || p.updateBlocker(n, pl, mod.startVersion) == nil) {
 		p.setVersion(n, pl, mod.startVersion.Version)
 	}
 	mod.markChanged(r.node)

@@ -18,8 +18,10 @@
 //   - budget.go and probe.go: the disruption budget, and the probes that it needs
 //   - verify.go: when a started placement counts as serving
 //   - pernode.go and replicas.go: where the placements of a module go
-//   - rollout.go, rollout_input.go and update.go: rollouts of versions, and of secrets, values and lists
-//   - reboot.go: rollouts of reboots
+//   - rollout*.go and update*.go: rollouts of versions, and of secrets, labels, values and lists
+//   - dependent.go and client.go: what a change must not break on its node, and on other nodes
+//   - impact.go and outcome.go: the review of a change before it is stored
+//   - reboot.go and own_rollout.go: rollouts of reboots, and of a node's own resources
 //   - drain.go: drains, and the removal of nodes and disks
 //   - guest.go and migration.go: virtual machines
 //   - placement_request.go: operators' requests to stop and restart
@@ -155,7 +157,7 @@ type moduleState struct {
 	inputRollouts []*moduleRollout // oldest first
 	target        int64            // the desired version
 	startVersion  *module.Module   // the version of new placements: the desired or the stable one
-	settled       bool             // every placement has the desired revision, and keeps it throughout this pass
+	settled       bool             // every placement has the desired version, and keeps it throughout this pass
 	leavingDNS    bool             // the module is no longer desired, but its removal waits for DNS
 	unplaced      int              // placements that are waiting to be created
 	refused       bool             // a node that the module selects cannot take it

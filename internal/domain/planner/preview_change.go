@@ -49,7 +49,7 @@ func PreviewChange(before Input, w WhatIf) (d ChangePreview, err error) {
 		c.modules[w.AddModules[i].Name] = true
 	}
 	for i := range before.Modules {
-		if m := &before.Modules[i]; c.restartsReaders(m) {
+		if m := &before.Modules[i]; c.isRolledOutTo(m) {
 			c.modules[m.Name] = true
 		}
 	}
@@ -101,10 +101,10 @@ type placed struct {
 	*api.BlueprintPlacement
 }
 
-// restartsReaders reports whether a change of a secret or of a hostname is rolled out to placements of m on
-// any node. For a hostname, that is so if m restarts or reloads when
-// a list of placements, such as peers.addresses, changes, because the list may include the renamed node.
-func (c *change) restartsReaders(m *module.Module) bool {
+// isRolledOutTo reports whether a change of a secret or of a hostname is rolled out to placements of m on
+// any node. For a hostname, that is so if a list of placements, such as peers.addresses, restarts or reloads m,
+// because the list may include the renamed node.
+func (c *change) isRolledOutTo(m *module.Module) bool {
 	if c.Secret == "" && c.Hostname == "" {
 		return false
 	}
@@ -129,7 +129,7 @@ func (c *change) unpacedReaders() (names []string) {
 		return nil
 	}
 	for i := range c.before.Modules {
-		if m := &c.before.Modules[i]; slices.Contains(m.Secrets(), c.Secret) && !c.restartsReaders(m) {
+		if m := &c.before.Modules[i]; slices.Contains(m.Secrets(), c.Secret) && !c.isRolledOutTo(m) {
 			names = append(names, m.Name)
 		}
 	}

@@ -39,6 +39,14 @@ func (p *plan) reportDone(about subject, kind lineKind, args ...any) {
 	p.report.Done = append(p.report.Done, about.planLine(kind, args))
 }
 
+// reportIfUnexplained reports a change of the planner's own records, unless the plan has reported a change
+// already. Every new blueprint needs at least one line that explains it.
+func (p *plan) reportIfUnexplained(about subject, kind lineKind, args ...any) {
+	if len(p.report.Done) == 0 {
+		p.report.Done = append(p.report.Done, about.planLine(kind, args))
+	}
+}
+
 // reportWait reports a change that cannot happen yet, but will happen later without an operator's help.
 func (p *plan) reportWait(about subject, kind lineKind, args ...any) {
 	p.report.Waits = append(p.report.Waits, about.planLine(kind, args))

@@ -26,6 +26,11 @@ func (mr *moduleRollout) changesVersion() bool { return mr == &mr.mod.moduleRoll
 // isAutomatic reports whether the rollout's inputs follow the fleet; see api.Rollout.Automatic.
 func (mr *moduleRollout) isAutomatic() bool { return mr.rollout != nil && mr.rollout.Automatic }
 
+// changesSecret reports whether the rollout, which must exist, changes a secret.
+func (mr *moduleRollout) changesSecret() bool {
+	return slices.ContainsFunc(mr.rollout.Inputs, api.IsSecretInput)
+}
+
 // isFirst reports whether the rollout is that of the module's first version.
 func (mr *moduleRollout) isFirst() bool {
 	return mr.changesVersion() && (mr.rollout == nil || mr.rollout.From.Version == 0)
@@ -195,7 +200,7 @@ func (p *plan) beginRollouts() {
 			p.retryReverted(mr)
 		}
 		p.startInputRollbacks(mod)
-		p.chooseStartRevision(mod)
+		p.chooseStartVersion(mod)
 		p.retryRequested(mod)
 		mod.settled = !mod.progress.mixed && !mod.isRollingOut() && mod.startVersion == mod.desired
 	}

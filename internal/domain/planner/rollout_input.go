@@ -43,7 +43,7 @@ func (mod *moduleState) findRollout(id string) *moduleRollout {
 	return nil
 }
 
-// startInputRollout completes r, and adds it to the module's rollouts of inputs.
+// startInputRollout fills in the remaining fields of r, and adds it to the module's rollouts of inputs.
 func (p *plan) startInputRollout(mod *moduleState, r api.Rollout) *moduleRollout {
 	r.ID = deriveID(p.input.Seed, int64(len(p.inputRollouts)+1), p.input.ID+"/"+mod.name)
 	r.Kind, r.Module = api.RolloutInputs, mod.name
@@ -156,7 +156,7 @@ func (p *plan) interrupts(mr *moduleRollout, pl *api.BlueprintPlacement) bool {
 	})
 }
 
-// trackInputs gives new placements their inputs, and makes a rollout answer for each input of an existing
+// trackInputs gives new placements their inputs, and assigns to a rollout each input of an existing
 // placement that is not as desired.
 func (p *plan) trackInputs() {
 	usesInputs := map[string]bool{} // by module name
@@ -232,18 +232,11 @@ func (t *inputTracker) track(r placementRef) {
 		}
 	}
 	if !slices.Equal(changes, pl.Changes) {
-		t.explainEdit(n, pl)
+		p.reportIfUnexplained(n.subjectOf(pl), inputsRecorded, pl.Name, n.title())
 		n.editPlacement(r.at).Changes = changes
 		t.mod.hasChanges = true
 	}
 	p.checkDataPath(r)
-}
-
-// explainEdit reports that the records of pl change, unless the plan has something to report already.
-func (t *inputTracker) explainEdit(n *node, pl *api.BlueprintPlacement) {
-	if len(t.p.report.Done) == 0 { // every new blueprint needs at least one line that explains it
-		t.p.reportDone(n.subjectOf(pl), inputsRecorded, pl.Name, n.title())
-	}
 }
 
 // pinInputs gives placement r a value for exactly those inputs that its version pins. They differ if it is
@@ -271,7 +264,7 @@ func (t *inputTracker) pinInputs(r placementRef) {
 		}
 		next.SetInput(name, value)
 	}
-	t.explainEdit(n, pl)
+	t.p.reportIfUnexplained(n.subjectOf(pl), inputsRecorded, pl.Name, n.title())
 	n.bumpGeneration()
 	pl = n.editPlacement(r.at)
 	pl.Inputs, pl.Secrets = next.Inputs, next.Secrets
@@ -297,7 +290,7 @@ func (t *inputTracker) nextChange(n *node, pl *api.BlueprintPlacement, name stri
 
 	class := classOf(name)
 	class.revokes = t.revokes(pl, c)
-	// The same value is the same change, also if it reaches the planner one node at a time.
+	// The same value is the same change, even if it reaches the planner one node at a time.
 	if open, isOpen := t.findOpen(name, c.To); isOpen && t.mod.findRollout(open.Rollout).rollout.Revokes == class.revokes {
 		c.Rollout, c.Undone = open.Rollout, open.Undone
 	} else {
@@ -382,7 +375,8 @@ func (t *inputTracker) rolloutFor(class rolloutClass, c api.InputChange) *module
 	if class == (rolloutClass{}) && isNewVersion && version.State.Running() {
 		return &t.mod.moduleRollout
 	}
-	// A list that changes again does not start over. But it may correct a failure, and so leaves a halt behind.
+	// A list that changes again joins its unfinished rollout. After a halt it starts a new one, because the
+	// new list may correct the failure.
 	for _, mr := range t.mod.inputRollouts {
 		r := mr.rollout
 		isOpen := mr.isRollingOut() && r.State != api.RolloutHalted && r.RollbackOf == ""
@@ -415,7 +409,7 @@ func (t *inputTracker) mergeSecrets() {
 	for _, mr := range t.mod.inputRollouts {
 		r := mr.rollout
 		isOpen := mr != newest && mr.isRollingOut() && r.State != api.RolloutPaused
-		if isOpen && r.RollbackOf == "" && slices.ContainsFunc(r.Inputs, api.IsSecretInput) {
+		if isOpen && r.RollbackOf == "" && mr.changesSecret() {
 			t.p.moveChanges(r.ID, newest, func(*api.BlueprintPlacement, *api.InputChange) bool { return true })
 		}
 	}
@@ -478,9 +472,7 @@ func (t *inputTracker) tidy() {
 		case slices.Equal(inputs, r.Inputs):
 		case len(inputs) > 0 || mr.changesVersion():
 			r.Inputs, p.rolloutsChanged = inputs, true
-			if len(p.report.Done) == 0 {
-				p.reportDone(about, rolloutProgressed, describeRollout(r), r.Verified, r.Total)
-			}
+			p.reportIfUnexplained(about, rolloutProgressed, describeRollout(r), r.Verified, r.Total)
 		case !r.State.Ended() || isUnrecorded || p.isStored(r.ProgressAt):
 			isDropped := func(other *moduleRollout) bool { return other == mr }
 			t.mod.inputRollouts = slices.DeleteFunc(t.mod.inputRollouts, isDropped)

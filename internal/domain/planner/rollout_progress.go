@@ -131,7 +131,7 @@ func (p *plan) rollsBack(mr *moduleRollout) bool {
 		return false
 	}
 	// An earlier secret may have leaked, and an earlier list names members that are gone.
-	isSafe := !r.Automatic && !slices.ContainsFunc(r.Inputs, api.IsSecretInput)
+	isSafe := !r.Automatic && !mr.changesSecret()
 	return isSafe && r.CanBeUndone() && p.changesWorkload(mr)
 }
 
@@ -208,6 +208,9 @@ type progress struct {
 
 // passed returns how many placements have been verified with a change of the rollout.
 func (c *progress) passed() int { return c.verified + c.proven }
+
+// lacksCanary reports whether no running placement has tried the rollout's change, or can try it.
+func (c *progress) lacksCanary() bool { return c.outdated+c.updated == 0 }
 
 // measureProgress sets and returns mr.progress.
 func (p *plan) measureProgress(mr *moduleRollout) progress {
@@ -339,7 +342,7 @@ func (p *plan) finishRollouts() {
 // finishRollout stores the counts of a rollout, and completes, advances or stalls it.
 func (p *plan) finishRollout(mr *moduleRollout) {
 	mod, r, c := mr.mod, mr.rollout, p.measureProgress(mr)
-	// Only the rollout of a version answers for where the module runs.
+	// Only the rollout of a version waits for placements to be created or removed.
 	missing, unremoved, wasRefused := 0, 0, false
 	if mr.changesVersion() {
 		missing = max(mod.desired.Place.Replicas-c.total, 0) + mod.unplaced
@@ -359,9 +362,7 @@ func (p *plan) finishRollout(mr *moduleRollout) {
 		r.Total, r.Started, r.Verified = total, started, c.passed()
 		r.Deferred = deferred
 		p.rolloutsChanged = true
-		if len(p.report.Done) == 0 { // every new blueprint needs at least one line that explains it
-			p.reportDone(subject{module: mod.name, rollout: r.ID}, rolloutProgressed, describeRollout(r), r.Verified, r.Total)
-		}
+		p.reportIfUnexplained(subject{module: mod.name, rollout: r.ID}, rolloutProgressed, describeRollout(r), r.Verified, r.Total)
 	}
 
 	// A completed rollout makes its revision count as known to work. So a rollout must not complete

@@ -128,7 +128,7 @@ type stop struct {
 	why     string // the reason that the report gives for a removal
 	// rollout is the ID of the reboot rollout, if the stop is for the node's turn to reboot.
 	rollout string
-	// forced means that the stop is for a rollout of inputs that an operator has exempted from the budget.
+	// forced means that the stop is for a rollout that an operator has exempted from the budget.
 	forced bool
 	// ready, if set, can delay the stop by returning a reason other than "". It is called once the checks have
 	// passed, before anything leaves DNS.
@@ -139,8 +139,8 @@ type stop struct {
 type stopWait struct {
 	reason    string
 	placement *api.BlueprintPlacement // the placement whose module objects, or nil
-	// withdrawing means that the stop waits only for the placements to leave DNS or their clients' lists. They already count
-	// against the disruption budget.
+	// withdrawing means that the stop waits only for the placements to leave DNS or their clients' lists.
+	// They already count against the disruption budget.
 	withdrawing bool
 	// rollout is the ID of the reboot rollout if the node's reboot waits for a maintenance window, or else "".
 	rollout string

@@ -134,9 +134,9 @@ func (p *plan) updatePaused(mr *moduleRollout, r placementRef) {
 	// If no running placement can try the revision first, do not wait for that. A version is tried even so,
 	// unless an operator has stopped all the module's virtual machines.
 	c := &mr.progress
-	mayUpdate := mr.canaryPassed() || c.outdated+c.updated == 0
+	mayUpdate := mr.canaryPassed() || c.lacksCanary()
 	if mr.changesVersion() {
-		mayUpdate = mod.mayGetDesiredRevision(n) || c.stopped == c.total || p.revokesWithoutCanary(mod, pl)
+		mayUpdate = mod.mayGetDesiredVersion(n) || c.stopped == c.total || p.revokesWithoutCanary(mod, pl)
 	}
 	if !mayUpdate || p.revisionBlocker(mr, n, pl) != nil {
 		return
@@ -191,8 +191,7 @@ func (p *plan) updatesBySurge(mr *moduleRollout, pl *api.BlueprintPlacement) boo
 	if mr.changesVersion() {
 		return pl.Version != m.Version
 	}
-	changesSecret := slices.ContainsFunc(mr.rollout.Inputs, api.IsSecretInput)
-	return changesSecret && p.interrupts(mr, pl) && mod.pace().Minimum >= m.Place.Replicas
+	return mr.changesSecret() && p.interrupts(mr, pl) && mod.pace().Minimum >= m.Place.Replicas
 }
 
 // updateInPlace gives a placement, on its current node, what the rollout changes.
