@@ -361,10 +361,10 @@ func (s *Service) describeHold(from db.Querier, h hold) (api.HeldNode, error) {
 		n.Commands = append(n.Commands, c.Kind)
 	}
 	described, ok := s.OpenDigests(h.nodeID, h.digests)
-	agentDigests := described.Digests
 	if !ok {
 		return n, nil
 	}
+	agentDigests := described.Digests
 	d, err := s.findDeliverable(from, h.nodeID)
 	if errors.Is(err, store.ErrUndecryptable) {
 		return n, nil

@@ -8,7 +8,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 )
 
@@ -39,7 +38,7 @@ func (op Operations) SetLinkHealth(ctx context.Context, all []api.PlacementHealt
 func (s *Service) SaveHealth(
 	ctx context.Context, now time.Time, by api.Caller, all []api.PlacementHealth, emitEvents bool,
 ) (changes int, err error) {
-	err = s.saveMirror(ctx, now, by, planning.HealthMirror, all, func(t *store.Tx, stored mirror, next *mirror) error {
+	err = s.saveMirror(ctx, now, by, store.HealthMirror, all, func(t *store.Tx, stored mirror, next *mirror) error {
 		// Lift the usual limit on audit entries. The caller limits their rate through emitEvents.
 		t.AllowOverAuditBudget()
 		var prev []api.PlacementHealth
@@ -88,7 +87,7 @@ func (s *Service) EmitFlapping(ctx context.Context, now time.Time, nodeID string
 	return s.Write(ctx, "recording flapping placements", now, api.SystemCaller, func(t *store.Tx) error {
 		var document string
 		var health []api.PlacementHealth
-		found, err := t.Get(store.MirrorQuery, []any{nodeID, planning.HealthMirror}, new(int64), new([]byte), &document)
+		found, err := t.Get(store.MirrorQuery, []any{nodeID, store.HealthMirror}, new(int64), new([]byte), &document)
 		if err != nil {
 			return err
 		}
@@ -166,7 +165,7 @@ func (op Operations) NodeHealth(ctx context.Context, nodeID string) (api.NodeHea
 // trusted to be current, the field Unknown of each placement says why.
 func (s *Service) LoadHealth(ctx context.Context, nodeID string) (api.NodeHealth, error) {
 	out := api.NodeHealth{NodeID: nodeID, Placements: []api.PlacementHealth{}}
-	at, _, _, err := s.readMirror(ctx, nodeID, planning.HealthMirror, &out.Placements)
+	at, _, _, err := s.readMirror(ctx, nodeID, store.HealthMirror, &out.Placements)
 	if err != nil {
 		return out, err
 	}

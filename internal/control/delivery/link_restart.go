@@ -9,7 +9,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/clock"
@@ -130,7 +129,7 @@ func (s *Service) recordCopy(ctx context.Context, by api.Caller) error {
 func (s *Service) outdateHealth(ctx context.Context, nodeID string, lastPoll time.Time) error {
 	return s.Write(ctx, "recording a node's restart", s.Now(), api.SystemCaller, func(t *store.Tx) error {
 		var stored mirror // the stored copy of the agent's latest health report
-		found, err := t.Get(store.MirrorQuery, []any{nodeID, planning.HealthMirror}, &stored.reportedAt, new([]byte), &stored.document)
+		found, err := t.Get(store.MirrorQuery, []any{nodeID, store.HealthMirror}, &stored.reportedAt, new([]byte), &stored.document)
 		if err != nil {
 			return err
 		}
@@ -153,7 +152,7 @@ func (s *Service) outdateHealth(ctx context.Context, nodeID string, lastPoll tim
 		}
 		document, _ := json.Marshal(all) // cannot fail, because the value was just decoded
 		sum := sha256.Sum256(document)
-		_, err = t.Exec(store.PutMirrorQuery, nodeID, planning.HealthMirror, stored.reportedAt, sum[:], string(document), "")
+		_, err = t.Exec(store.PutMirrorQuery, nodeID, store.HealthMirror, stored.reportedAt, sum[:], string(document), "")
 		return err
 	})
 }

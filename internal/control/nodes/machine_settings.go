@@ -219,8 +219,7 @@ func (s *settingsTarget) checkHas(c api.MachineChange) error {
 	return nil
 }
 
-// change applies all of c to the machine except the labels. The caller applies the labels to all
-// machines together, so that it can check the combined impact of the new labels.
+// change applies all of c to the machine except the name and the labels; see changeVariables.
 func (s *settingsTarget) change(t *store.Tx, c api.MachineChange, passwordHash string) error {
 	if c.Note != nil {
 		if err := s.setNote(t, *c.Note); err != nil {

@@ -117,7 +117,7 @@ func (op Operations) SetTarget(ctx context.Context, n api.SetTargetRequest) (api
 }
 
 // SetTargetManually is like AdvanceTarget, but requires planning to be stopped. Operators use it to
-// restore an older blueprint. It fails unless o.Confirm accepts the effects on modules in o.Impacts.
+// restore an older blueprint. It fails unless o.Confirm accepts its effects on modules.
 func (s *Service) SetTargetManually(
 	ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, o Override,
 ) (api.BlueprintEntry, error) {

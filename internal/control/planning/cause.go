@@ -121,11 +121,11 @@ func findModuleChanges(t *store.Tx, from map[string]int64, next resource.Declara
 // module. The cause is zero otherwise. In c, version 0 means that the module is not on the node.
 func findModuleCause(t *store.Tx, c audit.ModuleChange) (api.Cause, error) {
 	if c.To == 0 {
-		desired, err := desiredVersion(t, c.Module)
+		desired, err := findDesiredModule(t, c.Module)
 		if err != nil {
 			return api.Cause{}, err
 		}
-		if desired != 0 {
+		if desired.Version != 0 {
 			return api.Cause{}, nil // the module still exists, and has only left this node
 		}
 		return db.FindCause(t, "module/"+c.Module, ActionRemoveModule, "")

@@ -103,7 +103,7 @@ type Override struct {
 	Impacts []api.Impact
 	Confirm []string // modules whose impact the operator has accepted
 
-	find func(planner.Input) []api.Impact // if set, finds Impacts; see review
+	find func(planner.Input) []api.Impact // if set, review calls it to fill in Impacts
 }
 
 // review finds the impacts of the override from the planner's input as it is in t.

@@ -12,7 +12,6 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/ratelimit"
-	"muster.internal/internal/control/store"
 )
 
 var (
@@ -22,13 +21,8 @@ SELECT generation, finished_at, reported_at, digest, document FROM node_reports 
 SELECT generation, finished_at, reported_at, digest, `+selectOutline+` FROM node_reports WHERE node_id = $1 AND slot = $2`)
 )
 
-// Keys under which the documents that an agent uploads are stored. NewestReportSlot selects, in the
-// table node_reports, the agent's latest report on applying a declaration. HealthMirror selects, in
-// the table node_mirrors, its latest report on the health of its placements.
-const (
-	NewestReportSlot = "newest"
-	HealthMirror     = store.HealthMirror
-)
+// NewestReportSlot selects, in the table node_reports, an agent's latest report on applying a declaration.
+const NewestReportSlot = "newest"
 
 // Limits for detecting reordered apply reports. A report older than the stored one was
 // either delayed in transit or made after the machine's clock was set back. It counts

@@ -290,14 +290,13 @@ func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
 	if current.Equal(v.Document) {
 		return nil
 	}
-	from := current.Version
 	if err := generateSecrets(t, v.Document.GenerateSecrets); err != nil {
 		return err
 	}
 	if err := store.CheckSecretsExist(t, v.Document.Secrets()); err != nil {
 		return err
 	}
-	if from != 0 {
+	if current.Version != 0 {
 		if err := clearDesiredModule(t, v.Name, v.Document.Resources); err != nil {
 			return err
 		}
@@ -309,7 +308,7 @@ func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
 	if err := t.UpdateOne(setDesiredQuery, v.Name, v.Version, string(rule)); err != nil {
 		return err
 	}
-	_, err = t.Audit(actionSetDesiredModule, "module/"+v.Name, db.Detail{"from": from, "to": v.Version})
+	_, err = t.Audit(actionSetDesiredModule, "module/"+v.Name, db.Detail{"from": current.Version, "to": v.Version})
 	return err
 }
 

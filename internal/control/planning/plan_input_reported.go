@@ -23,7 +23,7 @@ var outlineQueries = map[string]*db.BatchQuery{
 	store.OwnedMirror:    defineOutlineQuery("node_mirrors", "kind", store.OwnedMirror),
 	store.ProfileMirror:  defineOutlineQuery("node_mirrors", "kind", store.ProfileMirror),
 	store.SoftwareMirror: defineOutlineQuery("node_mirrors", "kind", store.SoftwareMirror),
-	HealthMirror:         defineOutlineQuery("node_mirrors", "kind", HealthMirror),
+	store.HealthMirror:   defineOutlineQuery("node_mirrors", "kind", store.HealthMirror),
 }
 
 func defineOutlineQuery(table, column, kind string) *db.BatchQuery {
@@ -105,7 +105,7 @@ func (f *FleetReader) loadReports(r *nodeScope, all []FleetNode, indexByID map[s
 				noteDigest(kind, &cached.profile, id, digest)
 			case store.SoftwareMirror:
 				noteDigest(kind, &cached.software, id, digest)
-			case HealthMirror:
+			case store.HealthMirror:
 				noteDigest(kind, &cached.health, id, digest)
 			}
 		}
@@ -154,7 +154,7 @@ func (d reportDecoder) decode(kind string, document []byte, reportedAt time.Time
 	case store.SoftwareMirror:
 		reported.Software = new(api.SoftwareSummary)
 		return json.Unmarshal(document, reported.Software)
-	case HealthMirror:
+	case store.HealthMirror:
 		reported.Health, reported.HealthAt = nil, reportedAt
 		return json.Unmarshal(document, &reported.Health)
 	}

@@ -104,7 +104,7 @@ func encodeRollout(r api.Rollout) (document, summary string, err error) {
 
 // addRollout stores and audits a rollout that is new in blueprint b. The rollout may already have ended.
 func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
-	if leavesHistory(r) {
+	if isLeftOutOfHistory(r) {
 		return nil
 	}
 	document, summary, err := encodeRollout(r)
@@ -137,8 +137,9 @@ func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
 	return applyRolloutChange(t, api.Rollout{State: api.RolloutProgressing}, r, b)
 }
 
-// leavesHistory reports whether r is an automatic rollout that has ended without an operator's doing.
-func leavesHistory(r api.Rollout) bool {
+// isLeftOutOfHistory reports whether r is an automatic rollout that has ended, and that no
+// operator has undone.
+func isLeftOutOfHistory(r api.Rollout) bool {
 	isRoutine := r.Automatic && r.RollbackOf == ""
 	return isRoutine && (r.State == api.RolloutCompleted || r.State == api.RolloutSuperseded)
 }
@@ -169,7 +170,7 @@ func pruneRollouts(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
 // updateRollout stores the changed rollout r, and carries out the change with applyRolloutChange. The
 // argument old is the same rollout in the previous target blueprint, and b is the new target blueprint.
 func updateRollout(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error {
-	if leavesHistory(r) {
+	if isLeftOutOfHistory(r) {
 		_, err := t.Exec(dropRolloutQuery, r.ID)
 		return err
 	}
@@ -248,18 +249,6 @@ func auditRollout(t *store.Tx, action string, r api.Rollout, reason string) (seq
 		d["reason"] = reason
 	}
 	return t.Audit(action, "rollout/"+r.ID, d)
-}
-
-// desiredVersion returns the desired version of a module, or 0 if it has none.
-func desiredVersion(from db.Querier, name string) (int64, error) {
-	all, err := store.FindModules(from, modulesByNameQuery, name)
-	if err != nil {
-		return 0, err
-	}
-	if i := slices.IndexFunc(all, func(v api.ModuleVersion) bool { return v.Desired }); i >= 0 {
-		return all[i].Version, nil
-	}
-	return 0, nil
 }
 
 func findRollouts(from db.Querier, q *db.Query, args ...any) ([]api.Rollout, error) {

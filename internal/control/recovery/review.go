@@ -110,7 +110,7 @@ func (op Operations) AcceptRollback(ctx context.Context, r api.AcceptRollbackReq
 	if err != nil {
 		return err
 	}
-	// The next steps commit changes of their own, so a refusal has to come first.
+	// The next steps commit changes of their own, so a dry run has to find a refusal first.
 	if err := op.delivery.AcceptHolds(api.WithDryRun(ctx), op.Now(), op.by, r, claims...); !errors.Is(err, api.ErrDryRun) {
 		return err
 	}

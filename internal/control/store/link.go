@@ -86,7 +86,7 @@ func FindLink(from db.Querier, nodeID string) (*api.NodeLink, error) {
 // The kinds of documents that agents report and that the table node_mirrors stores.
 const (
 	OwnedMirror    = "owned"    // the agent's list of the resources that it manages
-	HealthMirror   = "health"   // a list of api.PlacementHealth
+	HealthMirror   = "health"   // the health of the node's placements, as a list of api.PlacementHealth
 	ProfileMirror  = "profile"  // api.Profile
 	SoftwareMirror = "software" // api.SoftwareSummary
 )

@@ -32,8 +32,8 @@ const (
 	MaxDelivered    = 10_000 // successful deliveries per webhook
 	MaxTraces       = 20_000 // boot traces of all booters
 	MaxBooterTraces = 5_000  // boot traces per booter, so that one cannot displace the traces of the others
-	// MaxRolloutHistory is the number of rollouts that are kept for each module, for reboots, and
-	// for the own resources of all nodes, besides those in the target blueprint.
+	// MaxRolloutHistory is the number of rollouts that are kept for each module's versions, for its inputs, for
+	// reboots, and for the own resources of all nodes, besides those in the target blueprint.
 	MaxRolloutHistory = 20
 	// MaxIdempotencyKeys is the number of keys kept for each caller. A further key displaces the
 	// oldest, so that a busy caller is never refused.
