@@ -86,8 +86,8 @@ type Blueprint struct {
 	// version, so that the blueprint is self-contained.
 	Modules []module.Module `json:"modules"`
 	Nodes   []BlueprintNode `json:"nodes"` // sorted by ID
-	// Rollouts holds the latest rollout of each desired module, and the reboot rollouts. If a
-	// rollout disappears from this list before it has ended, a newer rollout has superseded it.
+	// Rollouts holds the latest rollout of each desired module's version, then those of inputs, and then the
+	// others. If a rollout disappears from this list before it has ended, a newer change has superseded it.
 	Rollouts []Rollout `json:"rollouts,omitempty"`
 	// Guests holds the virtual machines of all modules, sorted by module and number.
 	Guests []Guest `json:"guests,omitempty"`

@@ -9,10 +9,10 @@ import (
 	"muster.internal/api/resource"
 )
 
-// RolloutService follows and controls rollouts. A ref is a rollout ID, or a module name for that
-// module's rollout that needs an operator, is unfinished or is the latest. After a change to the module, the name selects the rollout of that
-// change, even if the planner has not run yet. If that rollout cannot start, for example because an
-// operator has stopped the planner, it has no ID and cannot be paused, resumed or undone.
+// RolloutService follows and controls rollouts. A ref is a rollout ID, or a module's name. The name selects the
+// module's rollout that needs an operator, or else an unfinished one, or else the latest. After a change to the module,
+// it selects the rollout of that change, even if the planner has not run yet. If that rollout cannot start, for example
+// because an operator has stopped the planner, it has no ID and cannot be paused, resumed or undone.
 type RolloutService interface {
 	// Rollouts returns one page of current and recent rollouts, newest first, without their
 	// Nodes and Deferred.
