@@ -10,7 +10,7 @@ import (
 )
 
 // RolloutService follows and controls rollouts. A ref is a rollout ID, or a module's name. The name selects the
-// module's rollout that needs an operator, or else an unfinished one, or else the latest. After a change to the module,
+// unfinished rollout of the module's version, or else another unfinished one, or the latest. After a change to the module,
 // it selects the rollout of that change, even if the planner has not run yet. If that rollout cannot start, for example
 // because an operator has stopped the planner, it has no ID and cannot be paused, resumed or undone.
 type RolloutService interface {
@@ -64,7 +64,7 @@ var (
 	}
 )
 
-const rolloutRefParam = `path:"ref" maxLength:"128" doc:"Rollout ID, or a module name for its latest rollout"`
+const rolloutRefParam = `path:"ref" maxLength:"128" doc:"Rollout ID, or a module name for its unfinished or latest rollout"`
 
 // RolloutKind is what a rollout changes.
 type RolloutKind string

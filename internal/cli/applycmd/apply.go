@@ -203,7 +203,7 @@ func applyManifests(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, set *mani
 		}
 		a.WarnIfPlanningStopped(ctx, f)
 	}
-	return a.PrintResultAndWait(ctx, result, applyIsRolledOut(a, f, result, len(set.Configuration.Nodes) > 0), func(w io.Writer) {
+	return a.PrintResultAndWait(ctx, result, applyIsRolledOut(a, f, result, set.Configuration.Nodes), func(w io.Writer) {
 		a.PrintNotes(result.Notes)
 		fmt.Fprintln(w, summarizeChanges(result.Changes, "added", "changed", "removed"))
 	})
@@ -220,11 +220,11 @@ func confirmApply(a *cmdutil.App, c *cobra.Command, change cmdutil.Change, dryRu
 }
 
 // applyIsRolledOut returns the condition for --wait: every applied module is rolled out, and every
-// pruned module is removed. If hasNodes is set, the labels of nodes are rolled out too.
-func applyIsRolledOut(a *cmdutil.App, f cmdutil.Fleet, result api.ApplyResult, hasNodes bool) cmdutil.Condition {
+// pruned module is removed. The labels of the given nodes are rolled out too.
+func applyIsRolledOut(a *cmdutil.App, f cmdutil.Fleet, result api.ApplyResult, nodes []api.NodeLabels) cmdutil.Condition {
 	conditions := []cmdutil.Condition{rolloutcmd.WaitForModules(a, f, result.Versions)}
-	if hasNodes {
-		conditions = append(conditions, rolloutcmd.WaitForInputs(a, f, []string{module.LabelPrefix}))
+	if labels := appliedLabels(nodes, result); len(labels) > 0 {
+		conditions = append(conditions, rolloutcmd.WaitForInputs(a, f, labels))
 	}
 	for _, change := range result.Changes {
 		if change.Kind == api.ObjectModule && change.Change == api.ObjectRemoved {
@@ -232,6 +232,23 @@ func applyIsRolledOut(a *cmdutil.App, f cmdutil.Fleet, result api.ApplyResult, h
 		}
 	}
 	return cmdutil.WaitForAll(conditions)
+}
+
+// appliedLabels returns the template variables of the labels that an apply gives the nodes or takes from them.
+func appliedLabels(nodes []api.NodeLabels, result api.ApplyResult) (names []string) {
+	for _, n := range nodes {
+		for key := range n.Labels {
+			names = append(names, module.LabelPrefix+key)
+		}
+	}
+	for _, change := range result.Changes {
+		for _, field := range change.Fields {
+			if key, isLabel := strings.CutPrefix(field.Field, "labels."); isLabel && change.Kind == api.ObjectNode {
+				names = append(names, module.LabelPrefix+key)
+			}
+		}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(names)))
 }
 
 // locateErrors adds the file and line to each field error from the control plane.

@@ -32,8 +32,8 @@ machine patch". A failed version, label or value is rolled back, unless the modu
 data. Any other rollout that fails halts. A correction replaces the rollout that it corrects.
 
 ROLLOUT is a rollout's ID, a prefix of it, the short ID that "muster rollout ls" shows, or
-a module's name. The name selects the module's rollout that is halted or paused, or else
-one that is unfinished, or else the latest.`,
+a module's name. The name selects the unfinished rollout of the module's version, or else
+its rollout that is halted or paused, one that is unfinished, or the latest.`,
 		find.FirstArgument(a, find.Module, rolloutLs(a)), rolloutPlan(a), budgetCmd(a),
 		named(rolloutStatus(a)), named(rolloutPause(a)), named(rolloutResume(a)), named(rolloutUndo(a)))
 	return a.Complete(c, completeRollouts, "ROLLOUT")

@@ -18,15 +18,12 @@ import (
 // clientBlocker takes the placements of stop s out of their clients' lists. It returns the first reason why
 // one of them may not stop yet, or "".
 func (p *plan) clientBlocker(s stop) (first string) {
-	leaves := s.cause.effect == remove || s.cause.effect == pause
-	skipsWaits := s.n.isForced() || p.input.previewSkipsWaits
-	if !leaves || s.cause.dns == "" || skipsWaits {
+	if s.cause.dns == "" || s.cause.effect == noEffect || s.n.isForced() {
 		return ""
 	}
 	for _, at := range s.indexes {
-		pl := &s.n.planned.Placements[at]
-		keepsRunning := s.cause.effect == pause && p.runsWhileDrained(pl)
-		if !keepsRunning && s.n.needsBudget(at) && p.moduleState(pl.Module).desired != nil {
+		isDesired := p.moduleState(s.n.planned.Placements[at].Module).desired != nil
+		if p.stops(s, placementRef{s.n.index, at}) && s.n.needsBudget(at) && isDesired {
 			first = cmp.Or(first, p.awaitClients(s, at))
 		}
 	}
@@ -38,15 +35,21 @@ func (p *plan) awaitClients(s stop, at int) (first string) {
 	pl := &s.n.planned.Placements[at]
 	mod := p.moduleState(pl.Module)
 	clients := p.findClients(s, mod)
+	isPeer := func(r placementRef) bool { _, client := p.resolve(r); return client.Module == mod.name }
+	staysListed := s.cause.dns == api.WithdrawForRestart
+	if staysListed { // peers would wait for each other, because a restart may be how they get the list
+		clients = slices.DeleteFunc(clients, isPeer)
+	}
 	if len(clients) == 0 {
 		return ""
 	}
-	l := leaver{n: s.n, pl: *pl, live: p.liveMembers(s, mod)}
+	l := leaver{n: s.n, pl: *pl, live: p.liveMembers(s, mod), staysListed: staysListed}
 	if len(l.live) == 0 {
 		return "" // the clients have nowhere else to go, so waiting would only lengthen the outage
 	}
-	isForeign := func(r placementRef) bool { _, client := p.resolve(r); return client.Module != mod.name }
-	if pl.Unlisted != s.cause.dns && slices.ContainsFunc(clients, isForeign) {
+	hasOthers := slices.ContainsFunc(clients, func(r placementRef) bool { return !isPeer(r) })
+	mayUnlist := hasOthers && !staysListed && !p.input.previewSkipsWaits
+	if mayUnlist && pl.Unlisted != s.cause.dns {
 		p.unlist(s, at)
 	}
 	for _, r := range clients {
@@ -54,7 +57,9 @@ func (p *plan) awaitClients(s stop, at int) (first string) {
 		if needsPerson {
 			return reason
 		}
-		first = cmp.Or(first, reason)
+		if !p.input.previewSkipsWaits {
+			first = cmp.Or(first, reason)
+		}
 	}
 	return first
 }
@@ -72,7 +77,7 @@ func (p *plan) findClients(s stop, mod *moduleState) (all []placementRef) {
 			_, pl := p.resolve(r)
 			inputs := p.inputsInUse(pl)
 			isClient := pl.Declared() && inputs != nil && inputs.listKey(mod.name) != ""
-			if isClient && !s.includes(r) {
+			if isClient && !p.stops(s, r) {
 				all = append(all, r)
 			}
 		}
@@ -80,8 +85,11 @@ func (p *plan) findClients(s stop, mod *moduleState) (all []placementRef) {
 	return all
 }
 
-func (s stop) includes(r placementRef) bool {
-	return r.node == s.n.index && slices.Contains(s.indexes, r.at)
+// stops reports whether stop s takes placement r down. A drain also covers placements that keep running.
+func (p *plan) stops(s stop, r placementRef) bool {
+	_, pl := p.resolve(r)
+	keepsRunning := s.cause.effect == pause && p.runsWhileDrained(pl)
+	return r.node == s.n.index && slices.Contains(s.indexes, r.at) && !keepsRunning
 }
 
 // liveMembers returns, by ID, the placements of the module that go on serving after stop s.
@@ -89,7 +97,7 @@ func (p *plan) liveMembers(s stop, mod *moduleState) map[string]*api.BlueprintPl
 	live := map[string]*api.BlueprintPlacement{}
 	for _, r := range mod.placements {
 		n, pl := p.resolve(r)
-		staysListed := pl.Declared() && pl.Unlisted == "" && !s.includes(r)
+		staysListed := pl.Declared() && pl.Unlisted == "" && !p.stops(s, r)
 		if staysListed && n.needsBudget(r.at) {
 			live[pl.ID] = pl
 		}
@@ -171,6 +179,8 @@ type leaver struct {
 	n    *node
 	pl   api.BlueprintPlacement             // as it was before this pass
 	live map[string]*api.BlueprintPlacement // see liveMembers
+	// staysListed is set for a restart, which waits only for the clients that know no other live member.
+	staysListed bool
 }
 
 // clientWait returns why leaver l must wait for client r, or "". A client that is about to get the new list
@@ -186,7 +196,8 @@ func (p *plan) clientWait(l *leaver, r placementRef) (reason string, needsPerson
 	isPeer := pl.Module == l.pl.Module
 	isOnlyOther := len(l.live) == 1 && l.live[pl.ID] != nil
 	isServedPeer := isPeer && (hasLive || isOnlyOther)
-	if isCurrent || isServedPeer {
+	canDoWithout := isServedPeer || l.staysListed && hasLive
+	if isCurrent || canDoWithout {
 		return "", false
 	}
 	client := pl.Name + " on " + n.title()
@@ -247,7 +258,7 @@ func (p *plan) listObstacle(n *node, pl *api.BlueprintPlacement, key string) (ob
 		return "its new list was rolled back", command
 	case mr.isOnHold():
 		return describeRollout(mr.rollout) + " is " + string(mr.rollout.State), command
-	case mr.isIdle() && p.hasMissed(mr.rollout.ProgressAt, minStallTime+p.maxDNSWait()):
+	case mr.rollout.State == api.RolloutStalled, mr.isIdle() && p.hasMissed(mr.rollout.ProgressAt, minStallTime+p.maxDNSWait()):
 		return describeRollout(mr.rollout) + " cannot restart it", command + " --force --reason REASON"
 	}
 	return "", ""

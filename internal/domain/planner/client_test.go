@@ -103,3 +103,19 @@ func TestDrainOfABackendAndItsClient(t *testing.T) {
 		t.Errorf("n3 lists %s, want %s", got, want)
 	}
 }
+
+func TestRestartWaitsForClientsThatKnowNoOtherReplica(t *testing.T) {
+	f := listFleet(t, 6, "reload_on")
+	f.want(dbReplicas(2, 2))
+	f.runFor(20 * time.Second)
+	since := f.on("db", "n1").Since
+	f.on("db", "n1").RestartRequested = true
+	f.runFor(3*time.Minute, func() {
+		if got := f.appliedFile("n6", "/etc/app"); f.on("db", "n1").Since != since && got == "10.0.0.1" {
+			t.Fatalf("db was restarted on n1 while n6 lists only %s", got)
+		}
+	})
+	if f.on("db", "n1").Since == since {
+		t.Errorf("db was not restarted on n1:\n%s", f.lastReport())
+	}
+}

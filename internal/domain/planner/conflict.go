@@ -142,6 +142,7 @@ func (p *plan) swapResources(r placementRef, reason rejection) string {
 		return wait
 	}
 	restarted = slices.Compact(slices.Sorted(slices.Values(restarted)))
+	earlier := slices.Clone(n.planned.Placements)
 	ready := func() string { return p.destinationWait(n) }
 	if w := p.requestStop(stop{cause: forSwap, n: n, indexes: restarted, ready: ready}); w.reason != "" {
 		return w.reason
@@ -151,7 +152,7 @@ func (p *plan) swapResources(r placementRef, reason rejection) string {
 		p.reportDone(mr.subjectOf(n, pl), placementUpdated, pl.Name, n.title(), mr.mod.target, pl.Version)
 		p.setRevision(mr, n, pl)
 		pl.Dependents = dependents[at]
-		mr.claimVerification(pl, pl.Unverified)
+		mr.claimVerification(pl, earlier[at].Unverified)
 		mr.countChange()
 	}
 	return ""

@@ -76,12 +76,14 @@ func NextRollout(in Input, name string) (r api.Rollout, found bool) {
 	return r, false
 }
 
-// ChooseRollout returns the rollout of blueprint b that the name of a module stands for, or nil. That is the one
-// that needs an operator, or else an unfinished one, or else the latest. Among equals, the version's comes first.
-// An automatic rollout counts only if it is stuck or was undone. b may be nil.
+// ChooseRollout returns the rollout of blueprint b that the name of a module stands for, or nil. That is the
+// unfinished rollout of its version, or else one that needs an operator, an unfinished one or the latest. An
+// automatic rollout counts only if it is stuck or was undone. b may be nil.
 func ChooseRollout(b *api.Blueprint, name string) (chosen *api.Rollout) {
 	rank := func(r *api.Rollout) int {
 		switch {
+		case r.Kind == api.RolloutModule && !r.State.Ended():
+			return 4
 		case r.State == api.RolloutHalted || r.State == api.RolloutPaused:
 			return 3
 		case r.Automatic && r.State != api.RolloutStalled && r.RollbackOf == "":
@@ -101,8 +103,7 @@ func ChooseRollout(b *api.Blueprint, name string) (chosen *api.Rollout) {
 			chosen = r
 			continue
 		}
-		givesWayToNewer := chosen.State.Ended() || chosen.Kind == api.RolloutInputs
-		if rank(r) == rank(chosen) && givesWayToNewer && !r.StartedAt.Before(chosen.StartedAt) {
+		if rank(r) == rank(chosen) && !r.StartedAt.Before(chosen.StartedAt) {
 			chosen = r
 		}
 	}
@@ -220,6 +221,8 @@ func (p *plan) placementProgress(mr *moduleRollout, r placementRef) (progress ap
 		return api.ProgressPending, reason
 	case mr.isVerifyingOther(pl):
 		return api.ProgressVerified, ""
+	case mr.isSpoiled(pl):
+		return api.ProgressDeferred, "it has the version whose rollout is halted"
 	case pl.Unverified != nil:
 		if failure := p.verificationFailure(m, n, r.at); failure != "" {
 			return api.ProgressUnhealthy, failure

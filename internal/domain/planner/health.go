@@ -81,14 +81,8 @@ func Health(in Input) api.FleetHealth {
 		if fixed := m.Copies(); fixed > 0 {
 			s.Desired = max(fixed-stopped.count(name), 0)
 		}
-		for _, r := range b.Rollouts {
-			// Show the rollout of the version, which comes first in the list. Once that has ended, show an
-			// operator's unfinished change of an input.
-			isOpenChange := r.Kind == api.RolloutInputs && !r.Automatic && !r.State.Ended()
-			isShown := r.Kind == api.RolloutModule || isOpenChange && s.Rollout.Ended()
-			if r.Module == name && isShown {
-				s.Rollout = r.State
-			}
+		if r := ChooseRollout(b, name); r != nil {
+			s.Rollout = r.State
 		}
 		h.Modules[name] = s
 	}

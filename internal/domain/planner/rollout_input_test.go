@@ -178,8 +178,9 @@ func TestInputsPassAHaltedVersion(t *testing.T) {
 
 	f.setValue("fast", "n2")
 	f.secrets = map[string]int64{"key": 2}
-	f.runFor(3*time.Minute, crashes)
+	f.runFor(15*time.Minute, crashes)
 	f.expectRollout(api.RolloutHalted)
+	f.expectInputRollouts("secret key completed", "value mode completed")
 	f.expectFiles("/etc/app", "bad ok key2|good fast key2|good ok key2")
 }
 

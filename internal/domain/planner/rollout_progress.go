@@ -87,7 +87,7 @@ func (p *plan) detectFailures(mr *moduleRollout) {
 
 // isJudged reports whether what happens to placement pl, on node n, says something about the rollout.
 func (p *plan) isJudged(mr *moduleRollout, n *node, pl *api.BlueprintPlacement) bool {
-	if !mr.covers(pl) || mr.isVerifyingOther(pl) {
+	if !mr.covers(pl) || mr.isVerifyingOther(pl) || mr.isSpoiled(pl) {
 		return false
 	}
 	if !mr.isAutomatic() {
@@ -98,6 +98,16 @@ func (p *plan) isJudged(mr *moduleRollout, n *node, pl *api.BlueprintPlacement) 
 	isSilent := !n.isReachable() && !mr.mod.desired.IsConfirmed()
 	isExcused := mr.wasNotWorking(n, pl) || mr.mod.isDownAfterChange(pl) || isSilent
 	return !isExcused && (mr.isUpdated(pl) || mr.hasChanged(pl))
+}
+
+// isSpoiled reports whether pl can say nothing about a rollout of inputs, because it has failed with a version
+// whose rollout is halted.
+func (mr *moduleRollout) isSpoiled(pl *api.BlueprintPlacement) bool {
+	version := mr.mod.rollout
+	if mr.changesVersion() || version == nil || version.State != api.RolloutHalted {
+		return false
+	}
+	return pl.Unverified != nil && pl.Version == version.To.Version && pl.Version != version.From.Version
 }
 
 // isDownAfterChange reports whether pl has yet to come up with a change that an operator has made.
@@ -251,6 +261,8 @@ func (p *plan) measureProgress(mr *moduleRollout) progress {
 		case updated && !pl.IsSuspended() && !isUnverified:
 			c.updated++
 			c.verified++
+		case updated && mr.isSpoiled(pl):
+			c.deferred = append(c.deferred, n.planned.ID)
 		case updated && !pl.IsSuspended() && hasBegunVerification(n, v):
 			p.countUnverified(&c, mr, r)
 		case updated && pl.IsSuspended() && p.deferReason(mr, n, pl) == "": // it has yet to start

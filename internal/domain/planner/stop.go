@@ -128,8 +128,8 @@ type stop struct {
 	why     string // the reason that the report gives for a removal
 	// rollout is the ID of the reboot rollout, if the stop is for the node's turn to reboot.
 	rollout string
-	// forced means that the stop is for a rollout that an operator has exempted from the budget.
-	forced bool
+	// within is the rollout that the stop is for, if that need not be the one of the module's version.
+	within *moduleRollout
 	// ready, if set, can delay the stop by returning a reason other than "". It is called once the checks have
 	// passed, before anything leaves DNS.
 	ready func() string
@@ -174,7 +174,10 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 	}
 	checksData := cause.effect == remove && !cause.skipData
 	p.keepUnlisted(s)
-	isRolloutForced := s.forced || cause.inRollout && p.moduleState(n.planned.Placements[s.indexes[0]].Module).isForced()
+	isRolloutForced := false
+	if cause.inRollout {
+		isRolloutForced = cmp.Or(s.within, &p.moduleState(n.planned.Placements[s.indexes[0]].Module).moduleRollout).isForced()
+	}
 	isNodeForced := n.isForced()
 	if cause.effect == reserve {
 		// Forcing a node's drain exempts only that drain. A reboot also stops what the drain left running.
@@ -190,6 +193,12 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 	// Evacuations come first, because they may take hours and need no budget.
 	if checksData {
 		w = p.checkModules(s, p.handOverBlocker)
+	}
+	// The wait for clients can be long. Once it has begun it comes first, because the budget's answer does not last.
+	isUnlisted := func(at int) bool { return n.planned.Placements[at].Unlisted != "" }
+	if w.reason == "" && !isRolloutForced && slices.ContainsFunc(s.indexes, isUnlisted) {
+		w.reason = p.clientBlocker(s)
+		w.withdrawing = w.reason != ""
 	}
 	if w.reason == "" && checksBudget && cause.wholeNode {
 		w = p.nodeBlocker(s)
@@ -209,7 +218,7 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 		w.reason = p.clientBlocker(s)
 		w.withdrawing = w.reason != ""
 	}
-	if w.reason == "" && cause.dns != "" && !s.forced {
+	if w.reason == "" && cause.dns != "" && !isRolloutForced {
 		w.reason = p.dnsBlocker(n, cause.dns, s.leavingDNS()...)
 		w.withdrawing = w.reason != ""
 	}

@@ -231,7 +231,7 @@ func (p *plan) updateInPlace(mr *moduleRollout, r placementRef) {
 		wait(reason)
 		return
 	}
-	s := stop{cause: cause, n: n, indexes: p.withRestartedNeighbors(n, r.at, mr.revised(pl)), forced: mr.isForced()}
+	s := stop{cause: cause, n: n, indexes: p.withRestartedNeighbors(n, r.at, mr.revised(pl)), within: mr}
 	isPaced := cause.inRollout && !mr.isForced()
 	if isPaced && !p.isWithdrawalRunning(n, r.at, 0) {
 		// Probe the node only once all other checks have passed, so that a blocked rollout causes no probes.

@@ -172,7 +172,7 @@ func (mr *moduleRollout) reachesLeavers() bool {
 // at a time, so that a failure has one cause.
 func (p *plan) awaitedVerdict(mr *moduleRollout, n *node, at int) *moduleRollout {
 	pl := &n.planned.Placements[at]
-	isDown := n.currentReport(at) != nil && !n.up[at]
+	isDown := n.currentReport(at) != nil && !p.isUpWithDependents(n, at)
 	for i := range n.planned.Placements {
 		tried := &n.planned.Placements[i]
 		v := tried.Unverified
@@ -182,6 +182,9 @@ func (p *plan) awaitedVerdict(mr *moduleRollout, n *node, at int) *moduleRollout
 		for _, id := range v.Rollouts {
 			other := p.moduleState(tried.Module).findRollout(id)
 			if other == nil || !other.rollout.State.Running() {
+				continue
+			}
+			if other == mr && !mr.isAutomatic() { // only a list can change again within one rollout
 				continue
 			}
 			// A placement that is reported down may need the next change in order to come up. But a list can

@@ -50,7 +50,9 @@ func (f *fleetFacts) turnOf(line api.PlanLine) api.RebootStep {
 func (f *fleetFacts) findLongWaits() map[string][]api.PlanLine {
 	rollouts := map[string]bool{} // the modules that have an active rollout
 	for _, r := range f.Rollouts {
-		rollouts[r.Module] = r.Module != ""
+		if r.Module != "" && !r.Automatic {
+			rollouts[r.Module] = true
+		}
 	}
 	all := map[string][]api.PlanLine{}
 	for i, line := range slices.Concat(f.Waits, f.Notes) {
