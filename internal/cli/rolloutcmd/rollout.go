@@ -32,8 +32,8 @@ machine patch". A failed version, label or value is rolled back, unless the modu
 data. Any other rollout that fails halts. A correction replaces the rollout that it corrects.
 
 ROLLOUT is a rollout's ID, a prefix of it, the short ID that "muster rollout ls" shows, or
-a module's name. The name selects the module's rollout that is halted or paused, or else
-one that is unfinished, or else the latest.`,
+a module's name. The name selects the unfinished rollout of the module's version, or else
+its rollout that is halted or paused, one that is unfinished, or the latest.`,
 		find.FirstArgument(a, find.Module, rolloutLs(a)), rolloutPlan(a), budgetCmd(a),
 		named(rolloutStatus(a)), named(rolloutPause(a)), named(rolloutResume(a)), named(rolloutUndo(a)))
 	return a.Complete(c, completeRollouts, "ROLLOUT")
@@ -309,11 +309,13 @@ impact and asks first. To end either override, pause the rollout and resume it.`
 			if err != nil {
 				return err
 			}
-			done := WaitForRollout(a, f, &r)
 			if r.State == api.RolloutCompleted && r.WithholdsInputs() { // another rollout tries them again
-				done = WaitForInputs(a, f, r.Inputs)
+				return a.PrintResultAndWait(c.Context(), &r, WaitForInputs(a, f, r.Inputs), func(w io.Writer) {
+					fmt.Fprintf(w, "%s tries the change of %s again\n", display.Clean(r.Module), display.Clean(api.DescribeInputs(r.Inputs)))
+					PrintRolloutHint(a, r.Module)
+				})
 			}
-			return a.PrintResultAndWait(c.Context(), &r, done, func(w io.Writer) { printRolloutResult(a, w, r) })
+			return a.PrintResultAndWait(c.Context(), &r, WaitForRollout(a, f, &r), func(w io.Writer) { printRolloutResult(a, w, r) })
 		}),
 	}
 	c.Flags().BoolVar(&req.Force, "force", false, "ignore the disruption budget, the batch size and failures")

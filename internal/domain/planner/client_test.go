@@ -84,3 +84,38 @@ func TestHaltedClientIsNamedWithTheWayOut(t *testing.T) {
 	f.expectFiles("/etc/app", "-|-|10.0.0.1|10.0.0.1")
 	f.expectInputRollouts()
 }
+
+func TestDrainOfABackendAndItsClient(t *testing.T) {
+	f := appFleet(t, 3, "", threeReplicas)
+	f.node("n1").Labels = labelsOf("role=db")
+	f.want(dbReplicas(1, 1))
+	f.converge()
+	f.node("n2").Labels = labelsOf("role=db")
+	f.want(appModule(2, "{{ module.db.addresses }}", threeReplicas+`,"after":["db"]`))
+	f.converge()
+
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.runFor(5 * time.Minute)
+	if got := f.node("n1").State; got != api.NodeQuiesced {
+		t.Fatalf("n1 is %s, want quiesced:\n%s", got, f.lastReport())
+	}
+	if got, want := f.appliedFile("n3", "/etc/app"), "10.0.0.2"; got != want {
+		t.Errorf("n3 lists %s, want %s", got, want)
+	}
+}
+
+func TestRestartWaitsForClientsThatKnowNoOtherReplica(t *testing.T) {
+	f := listFleet(t, 6, "reload_on")
+	f.want(dbReplicas(2, 2))
+	f.runFor(20 * time.Second)
+	since := f.on("db", "n1").Since
+	f.on("db", "n1").RestartRequested = true
+	f.runFor(3*time.Minute, func() {
+		if got := f.appliedFile("n6", "/etc/app"); f.on("db", "n1").Since != since && got == "10.0.0.1" {
+			t.Fatalf("db was restarted on n1 while n6 lists only %s", got)
+		}
+	})
+	if f.on("db", "n1").Since == since {
+		t.Errorf("db was not restarted on n1:\n%s", f.lastReport())
+	}
+}

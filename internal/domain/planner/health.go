@@ -81,13 +81,8 @@ func Health(in Input) api.FleetHealth {
 		if fixed := m.Copies(); fixed > 0 {
 			s.Desired = max(fixed-stopped.count(name), 0)
 		}
-		for _, r := range b.Rollouts {
-			// The rollout of the version comes first in the list, and first in importance until it has ended.
-			isChosen := r.Kind == api.RolloutInputs && !r.Automatic && !r.State.Ended()
-			isShown := r.Kind == api.RolloutModule || isChosen && s.Rollout.Ended()
-			if r.Module == name && isShown {
-				s.Rollout = r.State
-			}
+		if r := ChooseRollout(b, name); r != nil {
+			s.Rollout = r.State
 		}
 		h.Modules[name] = s
 	}

@@ -26,6 +26,11 @@ func (mr *moduleRollout) changesVersion() bool { return mr == &mr.mod.moduleRoll
 // isAutomatic reports whether the rollout's inputs follow the fleet; see api.Rollout.Automatic.
 func (mr *moduleRollout) isAutomatic() bool { return mr.rollout != nil && mr.rollout.Automatic }
 
+// changesSecret reports whether the rollout, which must exist, changes a secret.
+func (mr *moduleRollout) changesSecret() bool {
+	return slices.ContainsFunc(mr.rollout.Inputs, api.IsSecretInput)
+}
+
 // isFirst reports whether the rollout is that of the module's first version.
 func (mr *moduleRollout) isFirst() bool {
 	return mr.changesVersion() && (mr.rollout == nil || mr.rollout.From.Version == 0)
@@ -118,7 +123,7 @@ func stableValue(c api.InputChange) string { return c.From }
 // hasInputs reports whether a placement has the given value of each input that the rollout changes.
 func (mr *moduleRollout) hasInputs(pl *api.BlueprintPlacement, valueOf func(api.InputChange) string) bool {
 	for _, c := range pl.Changes {
-		if current, _ := pl.Input(c.Name); mr.owns(c) && current != valueOf(c) {
+		if current, isUsed := pl.Input(c.Name); isUsed && mr.owns(c) && current != valueOf(c) {
 			return false
 		}
 	}
@@ -195,7 +200,7 @@ func (p *plan) beginRollouts() {
 			p.retryReverted(mr)
 		}
 		p.startInputRollbacks(mod)
-		p.chooseStartRevision(mod)
+		p.chooseStartVersion(mod)
 		p.retryRequested(mod)
 		mod.settled = !mod.progress.mixed && !mod.isRollingOut() && mod.startVersion == mod.desired
 	}
@@ -300,8 +305,11 @@ func (p *plan) stableVersion(mod *moduleState) (stable int64) {
 				stable = pl.Version
 			}
 		}
-	case last.State == api.RolloutCompleted,
-		(last.From.Version == 0 || last.State == api.RolloutStalled) && p.isMostlyVerified(mod, last.To.Version):
+	case last.State == api.RolloutCompleted:
+		stable = last.To.Version
+	case p.changesOnlyRule(last): // the default minimum must go on following the replicas that were reached
+		stable = last.From.Version
+	case (last.From.Version == 0 || last.State == api.RolloutStalled) && p.isMostlyVerified(mod, last.To.Version):
 		stable = last.To.Version
 	default:
 		stable = last.From.Version
@@ -310,6 +318,17 @@ func (p *plan) stableVersion(mod *moduleState) (stable int64) {
 		return 0
 	}
 	return stable
+}
+
+// changesOnlyRule reports whether the versions of rollout r differ only in their placement rules.
+func (p *plan) changesOnlyRule(r *api.Rollout) bool {
+	from, to := p.versions[versionKey{r.Module, r.From.Version}], p.versions[versionKey{r.Module, r.To.Version}]
+	if from == nil || to == nil {
+		return false
+	}
+	moved := from.WithRuleOf(to)
+	moved.Version = to.Version
+	return moved.Equal(to)
 }
 
 // isMostlyVerified reports whether more than half of a module's running placements are verified with

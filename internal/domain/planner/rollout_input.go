@@ -8,7 +8,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
-	"muster.internal/internal/domain/blueprint"
 )
 
 // A placement runs with values of its own for the inputs of its templates: secrets, labels, values, lists of
@@ -43,7 +42,7 @@ func (mod *moduleState) findRollout(id string) *moduleRollout {
 	return nil
 }
 
-// startInputRollout completes r, and adds it to the module's rollouts of inputs.
+// startInputRollout fills in the remaining fields of r, and adds it to the module's rollouts of inputs.
 func (p *plan) startInputRollout(mod *moduleState, r api.Rollout) *moduleRollout {
 	r.ID = deriveID(p.input.Seed, int64(len(p.inputRollouts)+1), p.input.ID+"/"+mod.name)
 	r.Kind, r.Module = api.RolloutInputs, mod.name
@@ -120,10 +119,10 @@ func (p *plan) inheritChanges(mod *moduleState, last *api.Rollout) {
 	}
 }
 
-// isInEffect reports whether pl has the desired value of change c.
+// isInEffect reports whether pl has the desired value of change c, or no longer uses that input.
 func isInEffect(pl *api.BlueprintPlacement, c api.InputChange) bool {
-	current, _ := pl.Input(c.Name)
-	return current == c.To && !c.Undone
+	current, isUsed := pl.Input(c.Name)
+	return !c.Undone && (current == c.To || !isUsed)
 }
 
 // applyChanges gives pl the inputs that the rollout changes. pl must come from editPlacement.
@@ -156,14 +155,14 @@ func (p *plan) interrupts(mr *moduleRollout, pl *api.BlueprintPlacement) bool {
 	})
 }
 
-// trackInputs gives new placements their inputs, and makes a rollout answer for each input of an existing
+// trackInputs gives new placements their inputs, and assigns to a rollout each input of an existing
 // placement that is not as desired.
 func (p *plan) trackInputs() {
 	usesInputs := map[string]bool{} // by module name
 	for v, m := range p.versions {
 		usesInputs[v.name] = usesInputs[v.name] || len(p.inputsOf(m).pinned) > 0
 	}
-	hasInputs := func(pl *api.BlueprintPlacement) bool { return len(pl.Inputs)+len(pl.Secrets) > 0 }
+	hasInputs := func(pl *api.BlueprintPlacement) bool { return len(pl.Inputs)+len(pl.Secrets)+len(pl.Changes) > 0 }
 	for _, name := range sortedKeys(p.moduleStates) {
 		mod := p.moduleStates[name]
 		hasWork := usesInputs[name] || len(mod.inputRollouts) > 0 || p.anyPlacement(mod.placements, hasInputs)
@@ -220,30 +219,52 @@ func (t *inputTracker) track(r placementRef) {
 	if !pl.InDeclaration() || n.mustKeepPlacements() || p.versionOf(pl) == nil {
 		return
 	}
+	changes := t.droppedChanges(n, pl)
 	t.pinInputs(r)
 	if t.mod.desired == nil {
 		return
 	}
 	_, pl = p.resolve(r)
-	var changes []api.InputChange
 	for _, name := range p.inputsInUse(pl).pinned {
 		if c, exists := t.nextChange(n, pl, name); exists {
 			changes = append(changes, c)
 		}
 	}
+	slices.SortFunc(changes, func(a, b api.InputChange) int { return strings.Compare(a.Name, b.Name) })
 	if !slices.Equal(changes, pl.Changes) {
-		t.explainEdit(n, pl)
+		p.reportIfUnexplained(n.subjectOf(pl), inputsRecorded, pl.Name, n.title())
 		n.editPlacement(r.at).Changes = changes
 		t.mod.hasChanges = true
 	}
 	p.checkDataPath(r)
+	p.withholdRevoked(t.mod, r)
 }
 
-// explainEdit reports that the records of pl change, unless the plan has something to report already.
-func (t *inputTracker) explainEdit(n *node, pl *api.BlueprintPlacement) {
-	if len(t.p.report.Done) == 0 { // every new blueprint needs at least one line that explains it
-		t.p.reportDone(n.subjectOf(pl), inputsRecorded, pl.Name, n.title())
+// droppedChanges returns the changes of the labels and values that pl, on node n, used before it got the version of
+// the module's rollout. That version does not use them, but a rollback has to restore them with the old one.
+func (t *inputTracker) droppedChanges(n *node, pl *api.BlueprintPlacement) (all []api.InputChange) {
+	version, pinned := &t.mod.moduleRollout, t.p.inputsInUse(pl).pinned
+	for _, c := range pl.Changes {
+		if version.owns(c) && !slices.Contains(pinned, c.Name) {
+			all = append(all, c)
+		}
 	}
+	if !version.isRollingOut() || version.rollout.RollbackOf != "" {
+		return all
+	}
+	// The placement may have got the version before the change of such an input was recorded.
+	for name, value := range pl.Inputs {
+		isDropped := module.IsNodeVariable(name) && !slices.Contains(pinned, name)
+		isRecorded := slices.ContainsFunc(all, func(c api.InputChange) bool { return c.Name == name })
+		if !isDropped || isRecorded {
+			continue
+		}
+		c := api.InputChange{Rollout: version.rollout.ID, Name: name, From: value, To: n.variable(name)}
+		if c.From != c.To && !t.p.revokesIn(version.rollout.From.Version, pl, c) {
+			all = append(all, c)
+		}
+	}
+	return all
 }
 
 // pinInputs gives placement r a value for exactly those inputs that its version pins. They differ if it is
@@ -271,7 +292,7 @@ func (t *inputTracker) pinInputs(r placementRef) {
 		}
 		next.SetInput(name, value)
 	}
-	t.explainEdit(n, pl)
+	t.p.reportIfUnexplained(n.subjectOf(pl), inputsRecorded, pl.Name, n.title())
 	n.bumpGeneration()
 	pl = n.editPlacement(r.at)
 	pl.Inputs, pl.Secrets = next.Inputs, next.Secrets
@@ -297,7 +318,7 @@ func (t *inputTracker) nextChange(n *node, pl *api.BlueprintPlacement, name stri
 
 	class := classOf(name)
 	class.revokes = t.revokes(pl, c)
-	// The same value is the same change, also if it reaches the planner one node at a time.
+	// The same value is the same change, even if it reaches the planner one node at a time.
 	if open, isOpen := t.findOpen(name, c.To); isOpen && t.mod.findRollout(open.Rollout).rollout.Revokes == class.revokes {
 		c.Rollout, c.Undone = open.Rollout, open.Undone
 	} else {
@@ -360,11 +381,16 @@ func (t *inputTracker) revokes(pl *api.BlueprintPlacement, c api.InputChange) bo
 	if !module.IsNodeVariable(c.Name) {
 		return false
 	}
-	m, revised := t.p.versionOf(pl), *pl
+	return t.p.revokesIn(pl.Version, pl, c)
+}
+
+// revokesIn reports whether the change c of a label or value takes access away from pl, if pl has the given version.
+func (p *plan) revokesIn(version int64, pl *api.BlueprintPlacement, c api.InputChange) bool {
+	before := *pl
+	before.Version = version
+	revised := before
 	revised.SetInput(c.Name, c.To)
-	before := blueprint.LoginAccess(m, func(name string) string { return pl.Inputs[name] })
-	after := blueprint.LoginAccess(m, func(name string) string { return revised.Inputs[name] })
-	return !isSubset(before, after)
+	return len(p.lostAccess(&before, &revised)) > 0
 }
 
 func isSubset[T comparable](part, whole []T) bool {
@@ -382,7 +408,8 @@ func (t *inputTracker) rolloutFor(class rolloutClass, c api.InputChange) *module
 	if class == (rolloutClass{}) && isNewVersion && version.State.Running() {
 		return &t.mod.moduleRollout
 	}
-	// A list that changes again does not start over. But it may correct a failure, and so leaves a halt behind.
+	// A list that changes again joins its unfinished rollout. After a halt it starts a new one, because the
+	// new list may correct the failure.
 	for _, mr := range t.mod.inputRollouts {
 		r := mr.rollout
 		isOpen := mr.isRollingOut() && r.State != api.RolloutHalted && r.RollbackOf == ""
@@ -415,7 +442,7 @@ func (t *inputTracker) mergeSecrets() {
 	for _, mr := range t.mod.inputRollouts {
 		r := mr.rollout
 		isOpen := mr != newest && mr.isRollingOut() && r.State != api.RolloutPaused
-		if isOpen && r.RollbackOf == "" && slices.ContainsFunc(r.Inputs, api.IsSecretInput) {
+		if isOpen && r.RollbackOf == "" && mr.changesSecret() {
 			t.p.moveChanges(r.ID, newest, func(*api.BlueprintPlacement, *api.InputChange) bool { return true })
 		}
 	}
@@ -478,9 +505,7 @@ func (t *inputTracker) tidy() {
 		case slices.Equal(inputs, r.Inputs):
 		case len(inputs) > 0 || mr.changesVersion():
 			r.Inputs, p.rolloutsChanged = inputs, true
-			if len(p.report.Done) == 0 {
-				p.reportDone(about, rolloutProgressed, describeRollout(r), r.Verified, r.Total)
-			}
+			p.reportIfUnexplained(about, rolloutProgressed, describeRollout(r), r.Verified, r.Total)
 		case !r.State.Ended() || isUnrecorded || p.isStored(r.ProgressAt):
 			isDropped := func(other *moduleRollout) bool { return other == mr }
 			t.mod.inputRollouts = slices.DeleteFunc(t.mod.inputRollouts, isDropped)

@@ -87,7 +87,7 @@ func (p *plan) detectFailures(mr *moduleRollout) {
 
 // isJudged reports whether what happens to placement pl, on node n, says something about the rollout.
 func (p *plan) isJudged(mr *moduleRollout, n *node, pl *api.BlueprintPlacement) bool {
-	if !mr.covers(pl) || mr.isVerifyingOther(pl) {
+	if !mr.covers(pl) || mr.isVerifyingOther(pl) || mr.isSpoiled(pl) {
 		return false
 	}
 	if !mr.isAutomatic() {
@@ -95,8 +95,31 @@ func (p *plan) isJudged(mr *moduleRollout, n *node, pl *api.BlueprintPlacement) 
 	}
 	// A list often changes because something has failed. What was down before, and a node that falls
 	// silent, must not hold up the other placements. The exception is a module that can cut its node off.
-	isExcused := mr.wasNotWorking(n, pl) || !n.isReachable() && !mr.mod.desired.IsConfirmed()
+	isSilent := !n.isReachable() && !mr.mod.desired.IsConfirmed()
+	isExcused := mr.wasNotWorking(n, pl) || mr.mod.isDownAfterChange(pl) || isSilent
 	return !isExcused && (mr.isUpdated(pl) || mr.hasChanged(pl))
+}
+
+// isSpoiled reports whether pl can say nothing about a rollout of inputs, because it has failed with a version
+// whose rollout is halted.
+func (mr *moduleRollout) isSpoiled(pl *api.BlueprintPlacement) bool {
+	version := mr.mod.rollout
+	if mr.changesVersion() || version == nil || version.State != api.RolloutHalted {
+		return false
+	}
+	return pl.Unverified != nil && pl.Version == version.To.Version && pl.Version != version.From.Version
+}
+
+// isDownAfterChange reports whether pl has yet to come up with a change that an operator has made.
+func (mod *moduleState) isDownAfterChange(pl *api.BlueprintPlacement) bool {
+	v := pl.Unverified
+	if v == nil || !v.HealthyAt.IsZero() {
+		return false
+	}
+	return slices.ContainsFunc(v.Rollouts, func(id string) bool {
+		mr := mod.findRollout(id)
+		return mr != nil && mr.isRollingOut() && !mr.isAutomatic()
+	})
 }
 
 // hasChanged reports whether the rollout has changed inputs of pl, even if to values that are outdated by now.
@@ -131,7 +154,7 @@ func (p *plan) rollsBack(mr *moduleRollout) bool {
 		return false
 	}
 	// An earlier secret may have leaked, and an earlier list names members that are gone.
-	isSafe := !r.Automatic && !slices.ContainsFunc(r.Inputs, api.IsSecretInput)
+	isSafe := !r.Automatic && !mr.changesSecret()
 	return isSafe && r.CanBeUndone() && p.changesWorkload(mr)
 }
 
@@ -209,6 +232,9 @@ type progress struct {
 // passed returns how many placements have been verified with a change of the rollout.
 func (c *progress) passed() int { return c.verified + c.proven }
 
+// lacksCanary reports whether no running placement has tried the rollout's change, or can try it.
+func (c *progress) lacksCanary() bool { return c.outdated+c.updated == 0 }
+
 // measureProgress sets and returns mr.progress.
 func (p *plan) measureProgress(mr *moduleRollout) progress {
 	var c progress
@@ -235,6 +261,8 @@ func (p *plan) measureProgress(mr *moduleRollout) progress {
 		case updated && !pl.IsSuspended() && !isUnverified:
 			c.updated++
 			c.verified++
+		case updated && mr.isSpoiled(pl):
+			c.deferred = append(c.deferred, n.planned.ID)
 		case updated && !pl.IsSuspended() && hasBegunVerification(n, v):
 			p.countUnverified(&c, mr, r)
 		case updated && pl.IsSuspended() && p.deferReason(mr, n, pl) == "": // it has yet to start
@@ -339,7 +367,7 @@ func (p *plan) finishRollouts() {
 // finishRollout stores the counts of a rollout, and completes, advances or stalls it.
 func (p *plan) finishRollout(mr *moduleRollout) {
 	mod, r, c := mr.mod, mr.rollout, p.measureProgress(mr)
-	// Only the rollout of a version answers for where the module runs.
+	// Only the rollout of a version waits for placements to be created or removed.
 	missing, unremoved, wasRefused := 0, 0, false
 	if mr.changesVersion() {
 		missing = max(mod.desired.Place.Replicas-c.total, 0) + mod.unplaced
@@ -359,9 +387,7 @@ func (p *plan) finishRollout(mr *moduleRollout) {
 		r.Total, r.Started, r.Verified = total, started, c.passed()
 		r.Deferred = deferred
 		p.rolloutsChanged = true
-		if len(p.report.Done) == 0 { // every new blueprint needs at least one line that explains it
-			p.reportDone(subject{module: mod.name, rollout: r.ID}, rolloutProgressed, describeRollout(r), r.Verified, r.Total)
-		}
+		p.reportIfUnexplained(subject{module: mod.name, rollout: r.ID}, rolloutProgressed, describeRollout(r), r.Verified, r.Total)
 	}
 
 	// A completed rollout makes its revision count as known to work. So a rollout must not complete

@@ -8,6 +8,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/blueprint"
 )
 
 // sameWorkload reports whether switching between two versions restarts nothing.
@@ -134,9 +136,9 @@ func (p *plan) updatePaused(mr *moduleRollout, r placementRef) {
 	// If no running placement can try the revision first, do not wait for that. A version is tried even so,
 	// unless an operator has stopped all the module's virtual machines.
 	c := &mr.progress
-	mayUpdate := mr.canaryPassed() || c.outdated+c.updated == 0
+	mayUpdate := mr.canaryPassed() || c.lacksCanary()
 	if mr.changesVersion() {
-		mayUpdate = mod.mayGetDesiredRevision(n) || c.stopped == c.total || p.revokesWithoutCanary(mod, pl)
+		mayUpdate = mod.mayGetDesiredVersion(n) || c.stopped == c.total || p.revokesWithoutCanary(mod, pl)
 	}
 	if !mayUpdate || p.revisionBlocker(mr, n, pl) != nil {
 		return
@@ -191,8 +193,7 @@ func (p *plan) updatesBySurge(mr *moduleRollout, pl *api.BlueprintPlacement) boo
 	if mr.changesVersion() {
 		return pl.Version != m.Version
 	}
-	changesSecret := slices.ContainsFunc(mr.rollout.Inputs, api.IsSecretInput)
-	return changesSecret && p.interrupts(mr, pl) && mod.pace().Minimum >= m.Place.Replicas
+	return mr.changesSecret() && p.interrupts(mr, pl) && mod.pace().Minimum >= m.Place.Replicas
 }
 
 // updateInPlace gives a placement, on its current node, what the rollout changes.
@@ -226,7 +227,11 @@ func (p *plan) updateInPlace(mr *moduleRollout, r placementRef) {
 		}
 		return
 	}
-	s := stop{cause: cause, n: n, indexes: p.withRestartedNeighbors(n, r.at, mr.revised(pl)), forced: mr.isForced()}
+	if reason := p.handOverWait(mr, n, pl); reason != "" {
+		wait(reason)
+		return
+	}
+	s := stop{cause: cause, n: n, indexes: p.withRestartedNeighbors(n, r.at, mr.revised(pl)), within: mr}
 	isPaced := cause.inRollout && !mr.isForced()
 	if isPaced && !p.isWithdrawalRunning(n, r.at, 0) {
 		// Probe the node only once all other checks have passed, so that a blocked rollout causes no probes.
@@ -356,8 +361,8 @@ func (p *plan) setVersion(n *node, pl *api.BlueprintPlacement, version int64) {
 		n.free = n.free.Plus(old.Demand()).Minus(p.versions[versionKey{pl.Module, version}].Demand())
 	}
 	p.assignDisks(n, pl, version)
-	if version > pl.Version {
-		pl.Revocations = nil // the newer version says what access the placement has
+	if version > pl.Version { // the newer version says what access the placement has
+		pl.Revocations = slices.DeleteFunc(slices.Clone(pl.Revocations), func(r resource.Revocation) bool { return !blueprint.FollowsInputs(r) })
 	}
 	pl.Version = version
 }

@@ -43,11 +43,16 @@ func (mr *moduleRollout) isIdle() bool {
 
 // batchIsTaken reports whether the module's other rollouts leave no room in the batch. A rollout that waits
 // only for probes keeps its place, or a faster one would always get ahead of it. One that is on hold has none.
+// The unverified placements of a stalled one have failed, and another rollout may be what repairs them.
 func (mr *moduleRollout) batchIsTaken() bool {
 	others := 0
 	for _, other := range mr.mod.rollouts() {
-		if other != mr && other.isRollingOut() && !other.isOnHold() {
-			others += other.slotsInUse() + min(other.probes, max(other.updateSlots(), 0))
+		if other == mr || !other.isRollingOut() || other.isOnHold() {
+			continue
+		}
+		others += min(other.probes, max(other.updateSlots(), 0))
+		if other.rollout.State != api.RolloutStalled {
+			others += other.slotsInUse()
 		}
 	}
 	return others > 0 && others+mr.slotsInUse() >= mr.mod.batchSize()
@@ -167,7 +172,7 @@ func (mr *moduleRollout) reachesLeavers() bool {
 // at a time, so that a failure has one cause.
 func (p *plan) awaitedVerdict(mr *moduleRollout, n *node, at int) *moduleRollout {
 	pl := &n.planned.Placements[at]
-	isDown := n.currentReport(at) != nil && !n.up[at]
+	isDown := n.currentReport(at) != nil && !p.isUpWithDependents(n, at)
 	for i := range n.planned.Placements {
 		tried := &n.planned.Placements[i]
 		v := tried.Unverified
@@ -177,6 +182,9 @@ func (p *plan) awaitedVerdict(mr *moduleRollout, n *node, at int) *moduleRollout
 		for _, id := range v.Rollouts {
 			other := p.moduleState(tried.Module).findRollout(id)
 			if other == nil || !other.rollout.State.Running() {
+				continue
+			}
+			if other == mr && !mr.isAutomatic() { // only a list can change again within one rollout
 				continue
 			}
 			// A placement that is reported down may need the next change in order to come up. But a list can

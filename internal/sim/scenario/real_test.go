@@ -26,6 +26,7 @@ import (
 var simulatedSteps = []string{
 	"backup", "lie", "pin", "power_cut", "patch", "patch_no_reboot", "window", "declare", "jam", "give_up", "power", "clock",
 	"second_address", "certificates", "ca", "power_cut_saving", "lose_credential", "shift_clock", "stall",
+	"value", "apply",
 }
 
 // TestReal plays the saved scenarios against a real musterd over TLS, and compares the

@@ -10,7 +10,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
-	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 )
 
@@ -55,20 +54,31 @@ func (w *simulation) deployModule(name string, number int, d defect) error {
 	if name == "pinned" {
 		m.Place.Pinned = []string{w.pinned}
 	}
-	if catalog[name].usesSecret() && w.secret == "" {
-		w.must(w.setSecret("initial"))
-	}
+	w.ensureSecret(name)
 	if _, err = w.plane.as(operator).AddModule(w.ctx, api.AddModuleRequest{Module: *m, Confirm: []string{m.Name}}); err != nil {
 		return err
 	}
+	w.noteDeployed(m, d)
+	return nil
+}
+
+// ensureSecret sets the secret if the module uses it and it has no value yet.
+func (w *simulation) ensureSecret(module string) {
+	if catalog[module].usesSecret() && w.secret == "" {
+		w.must(w.setSecret("initial"))
+	}
+}
+
+// noteDeployed records that m has become the desired version of its module.
+func (w *simulation) noteDeployed(m *module.Module, d defect) {
+	name := m.Name
 	// The first version of a replicated module has no canary. Its replicas start together, because
 	// they may need each other.
 	hasCanary := m.Place.Replicas == 0 || w.invariants.stable[name]
 	lifetime, _ := d.lifetime() // Parse has validated the defect
-	failsEarly := d != "" && lifetime < time.Duration(w.invariants.budget.MinHealthySeconds)*time.Second
+	failsEarly := d != "" && d != poisons && lifetime < time.Duration(w.invariants.budget.MinHealthySeconds)*time.Second
 	w.versions[imageOf(name, m.Version)] = &version{module: m, defect: d, confined: failsEarly && hasCanary}
 	w.invariants.desired[name] = m
-	return nil
 }
 
 func (w *simulation) removeModule(name string) error {
@@ -115,8 +125,13 @@ func (w *simulation) rebootNodes(names []string) error {
 	return err
 }
 
-// rolloutName returns the word by which steps refer to a rollout.
-func rolloutName(r api.Rollout) string { return cmp.Or(r.Module, string(r.Kind)) }
+// rolloutName returns the word by which steps refer to a rollout. That is its ID if its module has several.
+func rolloutName(r api.Rollout, target *api.Blueprint) string {
+	if slices.ContainsFunc(target.Rollouts, func(o api.Rollout) bool { return o.Kind == api.RolloutInputs && o.Module == r.Module }) {
+		return r.ID
+	}
+	return cmp.Or(r.Module, string(r.Kind))
+}
 
 // controlRollouts applies an action to the rollout of a module, or to all active reboots.
 func (w *simulation) controlRollouts(name, action string) error {
@@ -203,6 +218,9 @@ func (w *simulation) sendCommand(m *machine, kind api.CommandKind) error {
 // operator has forced.
 func (b *invariants) trackRollouts(w *simulation, target *api.Blueprint) {
 	for _, r := range target.Rollouts {
+		if r.Kind == api.RolloutInputs {
+			b.names[r.ID] = r.Module + ":" + strings.Join(r.Inputs, ",")
+		}
 		if r.Kind != api.RolloutModule {
 			continue
 		}
@@ -229,7 +247,7 @@ const (
 
 // repairRollouts does what an operator must do before the fleet can converge: it corrects
 // the defective versions that are still desired, resumes paused, halted and reverted rollouts,
-// retries reverted removals, abandons reboots that the budget can never allow, gives up files that
+// retries undone inputs and reverted removals, abandons reboots that the budget can never allow, gives up files that
 // cannot be removed, and releases data that was left behind.
 func (w *simulation) repairRollouts() {
 	for range maxRepairs {
@@ -264,14 +282,15 @@ func (w *simulation) repairRollouts() {
 // nodes that cannot make progress by themselves.
 func (w *simulation) findRepairSteps(target *api.Blueprint) (steps []string) {
 	for _, r := range target.Rollouts {
+		isOnHold := r.State == api.RolloutPaused || r.State == api.RolloutHalted
 		switch v := w.versions[imageOf(r.Module, r.To.Version)]; {
 		case r.Kind == api.RolloutOwn: // a jammed file fails it for good; see checkOwnFileReleased
 		case v != nil && v.defect != "":
 			steps = append(steps, fmt.Sprintf("deploy %s %d", r.Module, w.newestVersion(r.Module)+1))
 		case r.State == api.RolloutStalled && slices.ContainsFunc(r.Nodes, w.isIndispensable):
 			steps = append(steps, "rollout reboot undo")
-		case r.State == api.RolloutPaused || r.State == api.RolloutHalted || w.wasReverted(r.Module):
-			steps = append(steps, "rollout "+rolloutName(r)+" resume")
+		case isOnHold || r.WithholdsInputs() || w.wasReverted(r.Module):
+			steps = append(steps, "rollout "+rolloutName(r, target)+" resume")
 		}
 	}
 	report, _ := w.plane.c.Planning.LastPlan()
@@ -330,15 +349,14 @@ func (w *simulation) checkRolloutsConverged(target *api.Blueprint, report api.Pl
 		if r.State == api.RolloutHalted || isStuck {
 			w.fail("the %s is %s: %s", r.Title(), r.State, r.Reason)
 		}
-		if refused {
+		if refused || r.Kind != api.RolloutModule {
 			continue
 		}
 		for _, p := range w.processesOf(r.Module) {
 			if want := imageIn(target, r.Module, r.To.Version); p.image != want && p.m.drain == nil {
 				w.fail("%s on %s runs %s, want %s", p.name, p.m.name, p.image, want)
 			}
-			config := p.m.node.Resources.Entries[resource.NewRef(resource.KindFile, "/etc/"+p.name+".conf")].From
-			if catalog[p.module].usesSecret() && (config == nil || !strings.HasSuffix(config.File.Content, w.secret)) {
+			if catalog[p.module].usesSecret() && !strings.HasSuffix(p.config(), w.secret) {
 				w.fail("%s on %s does not have the current secret", p.name, p.m.name)
 			}
 		}
@@ -348,9 +366,10 @@ func (w *simulation) checkRolloutsConverged(target *api.Blueprint, report api.Pl
 // moduleNames returns the sorted names of the modules from which the generator picks at random. It
 // leaves out "shard", because the invariants do not expect a removal to wait for an evacuation, and
 // the modules that read the DNS zone or the overlay's peer list. It also leaves out "pinned",
-// wholeDiskModule and missingModule, which have their own generator steps.
+// wholeDiskModule and missingModule, and the related modules, which have their own generator steps.
 func moduleNames() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(catalog)), func(name string) bool {
-		return slices.Contains([]string{"shard", "pinned", wholeDiskModule, missingModule}, name) || sharedSets[name] != ""
+		hasOwnSteps := catalog[name].isRelated || slices.Contains([]string{"pinned", wholeDiskModule, missingModule}, name)
+		return hasOwnSteps || name == "shard" || sharedSets[name] != ""
 	})
 }

@@ -95,8 +95,8 @@ func TestSeeds(t *testing.T) {
 			list = append(list, *from+n)
 		}
 	} else if testbed.Soak("soak-simulator") {
-		for seed := uint64(2); seed <= 100; seed++ {
-			list = append(list, seed)
+		for n := uint64(1); n < 50; n++ {
+			list = append(list, 1+n, FirstChangeSeed+n)
 		}
 	}
 	for _, seed := range list {
