@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/testbed"
 )
 
 // webDefinition returns a module whose health check fails if path is /missing.
@@ -75,7 +76,10 @@ func TestImpossibleRollbackHalts(t *testing.T) {
 			f.Succeed(tc.change)
 			down.Store(true)
 
-			f.Eventually("rollout ls web", "halted")
+			testbed.WaitFor(t, "the rollout to halt", func() bool {
+				f.Run("", "machine config report web1 --now") // a simulated node probes only when it is asked
+				return strings.Contains(f.Succeed("rollout ls web"), "halted")
+			})
 			f.Expect(cmdutil.ExitFailed, "", "rollout status web", "cannot return .*to version 1: .*"+tc.want)
 			f.Expect(cmdutil.ExitConflict, "", "rollout undo web --yes", tc.want)
 		})

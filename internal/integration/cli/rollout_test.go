@@ -129,7 +129,7 @@ func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 	f.Succeed("audit ls -o json", "rollout_forced", "override_budget", impact)
 
 	f.Expect(cmdutil.ExitUsage, "", add("place: {each_node: true}")+wait, "use a different module name")
-	f.Expect(cmdutil.ExitFailed, "", add(good+"\nasks: {memory_mib: 9000000}")+wait, "cannot update .* short of memory")
+	f.Expect(cmdutil.ExitUsage, "", add(good+"\nasks: {memory_mib: 9000000}")+wait, "could never be rolled out.* short of memory")
 	f.Succeed("admin blueprint disable --reason maintenance")
 	f.Expect(cmdutil.ExitFailed, "", "module use db 1"+wait, "planning was paused by .*maintenance")
 	f.Succeed("admin blueprint enable")

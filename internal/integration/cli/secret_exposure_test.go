@@ -31,6 +31,7 @@ func TestExpungedNodeHowTo(t *testing.T) {
 	f.Succeed("secret ls", "smtp_password was changed, but placements still use")
 	f.Succeed("admin blueprint enable")
 	f.Eventually("secret ls", `smtp_password +2 .*\n$`)
+	f.Succeed("rollout status mailer" + clitest.Wait)
 	if s := status(); strings.Contains(s, "smtp_password") {
 		t.Errorf("after the change:\n%s", s)
 	}

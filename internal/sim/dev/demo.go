@@ -222,8 +222,8 @@ func (m *demo) rollOut(ctx context.Context, files []string) error {
 }
 
 // misconfigureNode gives DemoFaultyNode a declaration that makes its cache container fail, and waits
-// until the fleet's health shows the failure. It must run after the rollouts, which the failure would
-// halt.
+// until the rollout of that value has halted. It must run after the other rollouts, which the failure would
+// halt too.
 func (m *demo) misconfigureNode(ctx context.Context) error {
 	id := m.nodeIDs[DemoFaultyNode]
 	own := resource.Declaration{Values: map[string]string{"cache_memory_mib": "491520"}, Resources: []resource.Resource{}}
@@ -233,6 +233,7 @@ func (m *demo) misconfigureNode(ctx context.Context) error {
 	return pollUntil(ctx, func() (bool, error) {
 		health, err := m.fleet.FleetHealth(ctx)
 		node := health.Nodes[id]
-		return node.Outcome == resource.OutcomeFailed && node.Healthy == node.Placements-1, err
+		hasFailed := node.Outcome == resource.OutcomeFailed && node.Healthy == node.Placements-1
+		return hasFailed && health.Modules["cache"].Rollout == api.RolloutHalted, err
 	})
 }
