@@ -11,6 +11,7 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
 )
 
 // newWebFleet starts three nodes whose health checks fail while down is set.
@@ -136,8 +137,10 @@ func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 	f.Succeed("rollout status db"+wait, `version 3 to 1`, `completed`)
 
 	down.Store(true)
-	f.Succeed("module add " + f.ModuleFile("motd", "each_node: true")) // simulated nodes probe after an apply
-	f.Eventually("rollout status db", "unhealthy")
+	testbed.WaitFor(t, "a placement to be unhealthy", func() bool {
+		f.Run("", "machine config report web1 --now") // a simulated node probes only when it is asked
+		return strings.Contains(f.Succeed("rollout status db"), "unhealthy")
+	})
 	began := time.Now() // a wait tolerates this failure for two minutes, which the faster clock shortens
 	f.Now = func() time.Time { return began.Add(100 * time.Since(began)) }
 	f.Expect(cmdutil.ExitFailed, "", "module use db 1"+wait, "module db is not healthy: .*status 404")
