@@ -70,3 +70,13 @@ func TestRestartOfABrokenDependentDoesNotAcquitAChange(t *testing.T) {
 	f.expectRollout(api.RolloutHalted)
 	f.expectFiles("/etc/app", "bad|ok|ok")
 }
+
+func TestReplacementThatBreaksADependentIsRolledBack(t *testing.T) {
+	const surges = `"place":{"replicas":1},"moves":"surge"`
+	f := appFleet(t, 2, "good", surges)
+	f.want(`{module: web, version: 1, place: {each_node: true}, after: [app], resources: [{service: {name: web}}]}`)
+	f.converge()
+	f.want(appModule(2, "bad", surges))
+	f.runFor(12*time.Minute, f.crashesOn("web", "/etc/app", "bad"))
+	f.expectFiles("/etc/app", "good|-")
+}

@@ -66,6 +66,9 @@ func (s *replicaSet) surgeUpdate(mr *moduleRollout, old []placementRef) {
 				pl.Name, n.title(), pl.Version, s.chooser.explainShortage())
 			continue
 		}
+		added := s.replacements[pl.ID]
+		destination := &p.nodes[added.node]
+		destination.editPlacement(added.at).Dependents = p.findDependents(destination, []int{added.at})
 		s.markMoving(r)
 	}
 }
