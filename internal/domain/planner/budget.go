@@ -71,10 +71,12 @@ func (p *plan) excludeFromEvidence(e *evidence, mod *moduleState, n *node, at in
 
 // isLeavingService reports whether a placement must not count as available although it may still be
 // running: its node is rebooting or drained, or the placement is kept out of DNS or of its clients' lists.
+// A reboot that waits for a backend leaves its room to that backend's clients, and its drain asks for it again.
 func (p *plan) isLeavingService(n *node, at int) bool {
 	pl := &n.planned.Placements[at]
 	isWithdrawn := pl.Unlisted != "" || p.isKeptOutOfDNS(pl)
-	return n.rebooting || n.isDrained() || isWithdrawn
+	isRebooting := n.rebooting && !n.awaitsBackend
+	return isRebooting || n.isDrained() || isWithdrawn
 }
 
 // countsAsPassing reports whether the node's placement at the given index still works, although it does

@@ -174,6 +174,12 @@ func (p *plan) leavingBackend(n *node) string {
 	return ""
 }
 
+// hasWaitingBackend reports whether a placement on node n can stop only after its clients have got a new list.
+func (p *plan) hasWaitingBackend(n *node) bool {
+	isUnlisted := func(pl *api.BlueprintPlacement) bool { return pl.Declared() && pl.Unlisted != "" }
+	return n.anyPlacement(isUnlisted) || p.leavingBackend(n) != ""
+}
+
 // A leaver is a placement that waits for its clients before it stops.
 type leaver struct {
 	n    *node

@@ -85,7 +85,8 @@ func TestHaltedClientIsNamedWithTheWayOut(t *testing.T) {
 	f.expectInputRollouts()
 }
 
-func TestDrainOfABackendAndItsClient(t *testing.T) {
+// sharedNodeFleet returns a fleet in which n1 has the only replica of db, and one of its three clients.
+func sharedNodeFleet(t *testing.T) *fleet {
 	f := appFleet(t, 3, "", threeReplicas)
 	f.node("n1").Labels = labelsOf("role=db")
 	f.want(dbReplicas(1, 1))
@@ -93,7 +94,24 @@ func TestDrainOfABackendAndItsClient(t *testing.T) {
 	f.node("n2").Labels = labelsOf("role=db")
 	f.want(appModule(2, "{{ module.db.addresses }}", threeReplicas+`,"after":["db"]`))
 	f.converge()
+	return f
+}
 
+func TestRebootOfABackendAndItsClient(t *testing.T) {
+	f := sharedNodeFleet(t)
+	f.target.Rollouts = append(slices.Clone(f.target.Rollouts), api.Rollout{
+		ID: "reboot", Kind: api.RolloutReboot, State: api.RolloutProgressing, StartedAt: f.now, ProgressAt: f.now, Total: 1,
+		Nodes: []api.RolloutNode{{ID: "n1", Title: "n1", Step: api.RebootPending}},
+	})
+	upgrade{f}.settle(time.Minute)
+	f.runFor(5 * time.Minute)
+	if got := f.node("n1").State; got != api.NodeQuiesced {
+		t.Fatalf("n1 is %s, want quiesced:\n%s", got, f.lastReport())
+	}
+}
+
+func TestDrainOfABackendAndItsClient(t *testing.T) {
+	f := sharedNodeFleet(t)
 	f.node("n1").Policy = api.PolicyQuiesce
 	f.runFor(5 * time.Minute)
 	if got := f.node("n1").State; got != api.NodeQuiesced {

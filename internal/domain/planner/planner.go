@@ -121,6 +121,7 @@ type node struct {
 	added          bool // the node is not in the parent blueprint
 	probed         bool // this pass has requested a probe
 	rebooting      bool // a reboot rollout has reserved room in the disruption budget for the node
+	awaitsBackend  bool // when the pass began, the drain for its reboot was waiting for clients; see hasWaitingBackend
 	forcedReboot   bool // the rollout that reboots the node is exempt from the disruption budget
 	unavailable    bool // the node counts against the fleet's disruption budget
 	avoided        bool // it gets no new placements because of a critical hardware condition

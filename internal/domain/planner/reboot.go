@@ -95,6 +95,7 @@ func (p *plan) markRebooting() {
 			if entry := &r.Nodes[j]; entry.Step.InFlight() {
 				if n := p.findNode(entry.ID); n != nil {
 					n.rebooting, n.forcedReboot = true, r.Forced
+					n.awaitsBackend = entry.Step == api.RebootDraining && p.hasWaitingBackend(n)
 				}
 			}
 		}

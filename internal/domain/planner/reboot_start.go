@@ -31,6 +31,8 @@ func (rr *rebootRollout) startNodes() {
 		}
 	}
 	anyInTurn := rr.count(api.RebootStep.InFlight) > 0
+	// The room in the budget that such a node has lent to the clients of its backend is not for another reboot.
+	isRoomLent := slices.ContainsFunc(rr.nodes, func(n node) bool { return n.awaitsBackend })
 	reportedWait := false
 	for i := range r.Nodes {
 		if !r.State.Running() { // the previous node may have halted the rollout
@@ -61,6 +63,7 @@ func (rr *rebootRollout) startNodes() {
 		case alreadyRunsImage(entry, boot):
 			rr.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
 		case anyInTurn && !r.Forced && !canaryPassed[entry.Patch.Sources]: // a canary takes its turn alone
+		case isRoomLent && !r.Forced:
 		default:
 			if w := rr.reserveNode(entry, n); w.reason == "" {
 				rr.startNode(entry, n)
