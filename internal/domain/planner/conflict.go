@@ -7,6 +7,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // A conflict is a resource, path or port that two module versions both use. It is zero if there is none.
@@ -83,8 +85,8 @@ func (p *plan) lastingConflict(n *node, pl *api.BlueprintPlacement, m *module.Mo
 }
 
 // handOverWait returns why pl must keep its version on node n until another module takes over one of its files or
-// services, or "". The resource would otherwise be missing in between. The other module's update then takes pl
-// along; see swapResources.
+// services, or "". The resource would otherwise be missing in between. If the two declare it differently, the other
+// module's update takes pl along; see swapResources.
 func (p *plan) handOverWait(mr *moduleRollout, n *node, pl *api.BlueprintPlacement) string {
 	if !mr.changesVersion() || mr.isForced() || mr.mod.desired.Surges() {
 		return ""
@@ -103,8 +105,61 @@ func (p *plan) handOverWait(mr *moduleRollout, n *node, pl *api.BlueprintPlaceme
 		if c.what != "" && !c.isPort && isEndingConflict(p.updateBlocker(n, other, taker.desired)) {
 			return "it keeps " + c.what + " until " + taker.name + " takes that over"
 		}
+		ref := p.updateOf(pl).passesTo(p.updateOf(other))
+		if ref == "" || p.updateBlocker(n, other, taker.desired) != nil {
+			continue
+		}
+		// A taker that passes something on itself could be waiting for pl.
+		takesFromOther := func(next *api.BlueprintPlacement) bool { return p.updateOf(other).passesTo(p.updateOf(next)) != "" }
+		if !n.anyPlacement(takesFromOther) {
+			return "it keeps " + string(ref) + " until " + taker.name + " takes that over"
+		}
 	}
 	return ""
+}
+
+// A versionChange leads from one version of a module to another. Either is nil if there is no such version.
+type versionChange struct{ from, to *module.Module }
+
+// updateOf returns the change from the version of pl to the desired one.
+func (p *plan) updateOf(pl *api.BlueprintPlacement) versionChange {
+	return versionChange{p.versionOf(pl), p.moduleState(pl.Module).desired}
+}
+
+// changeOf returns the change that r, a rollout of a version, makes.
+func (p *plan) changeOf(r *api.Rollout) versionChange {
+	return versionChange{p.versions[versionKey{r.Module, r.From.Version}], p.versions[versionKey{r.Module, r.To.Version}]}
+}
+
+// passesTo returns a resource that c drops and taker adds, or "".
+func (c versionChange) passesTo(taker versionChange) resource.Ref {
+	if slices.Contains([]*module.Module{c.from, c.to, taker.from, taker.to}, nil) {
+		return ""
+	}
+	for i := range c.from.Resources {
+		ref := c.from.Resources[i].Ref()
+		isIn := func(m *module.Module) bool {
+			return slices.ContainsFunc(m.Resources, func(r resource.Resource) bool { return r.Ref() == ref })
+		}
+		if !isIn(c.to) && !isIn(taker.from) && isIn(taker.to) {
+			return ref
+		}
+	}
+	return ""
+}
+
+// haltGivers halts the rollouts that give up a file or service for the version of the rolled-back rollout r. They
+// would go on to remove it from every node, although nothing takes it over.
+func (p *plan) haltGivers(r *api.Rollout) {
+	for _, name := range sortedKeys(p.moduleRollouts) {
+		giver := p.moduleRollouts[name]
+		if !giver.State.Running() || giver.Forced {
+			continue
+		}
+		if ref := p.changeOf(giver).passesTo(p.changeOf(r)); ref != "" {
+			p.transition(giver, lifecycle.HaltRollout, r.Module+" was to take over "+string(ref)+", and was rolled back")
+		}
+	}
 }
 
 // swapResources updates placement r together with the placements that it waits for, so that their resources change

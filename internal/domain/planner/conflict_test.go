@@ -120,3 +120,33 @@ func TestFileIsNeverMissingWhileItChangesHands(t *testing.T) {
 		})
 	}
 }
+
+func TestFileStaysIfItsTakerIsRolledBack(t *testing.T) {
+	for content, want := range map[string]string{"OWNER": "-|a|a", "same": "-|same|same"} {
+		t.Run(content, func(t *testing.T) {
+			file := "{file: {path: /etc/x, template: " + content + "}}"
+			f := appFleet(t, 3, "", eachNode)
+			f.want(ownerModule("a", 1, file))
+			f.want(ownerModule("b", 1))
+			f.converge()
+			f.want(ownerModule("a", 2))
+			f.want(ownerModule("b", 2, file, "{file: {path: /etc/y, template: bad}}"))
+			f.runFor(15*time.Minute, f.crashesOn("b", "/etc/y", "bad"))
+			f.expectFiles("/etc/x", want)
+			f.expectReport("b was to take over file:/etc/x")
+		})
+	}
+}
+
+func TestUnchangedFilesCanBeSwapped(t *testing.T) {
+	const x, y = `{file: {path: /etc/x, template: x}}`, `{file: {path: /etc/y, template: y}}`
+	f := appFleet(t, 3, "", eachNode)
+	f.want(ownerModule("a", 1, x))
+	f.want(ownerModule("b", 1, y))
+	f.converge()
+	f.want(ownerModule("a", 2, y))
+	f.want(ownerModule("b", 2, x))
+	f.runFor(5 * time.Minute)
+	f.expectEverywhere("a", 2)
+	f.expectEverywhere("b", 2)
+}

@@ -250,6 +250,7 @@ func (p *plan) startRollout(mod *moduleState) {
 	}
 	if last != nil && last.State == api.RolloutRolledBack && last.From.Version == r.To.Version {
 		r.RollbackOf = last.ID
+		p.haltGivers(last)
 		if r.From.Version == 0 { // the parent blueprint no longer has the version to return to
 			r.From = r.To
 		}

@@ -79,6 +79,7 @@ func (p *plan) detectFailures(mr *moduleRollout) {
 	case rollout.State == api.RolloutProgressing && p.rollsBack(mr):
 		rollout.FailedPlacement = failedID
 		p.rollBack(mod, rollout, failure)
+		p.haltGivers(rollout)
 	case rollout.State != api.RolloutHalted:
 		rollout.FailedPlacement = failedID
 		p.transition(rollout, lifecycle.HaltRollout, failure)
