@@ -80,6 +80,8 @@ func (p *plan) moveChanges(id string, to *moduleRollout, edit func(*api.Blueprin
 	}
 }
 
+func keepChange(*api.BlueprintPlacement, *api.InputChange) bool { return true }
+
 func undoChange(_ *api.BlueprintPlacement, c *api.InputChange) bool {
 	c.Undone = true
 	return true
@@ -110,6 +112,10 @@ func (p *plan) inheritChanges(mod *moduleState, last *api.Rollout) {
 	case next.rollout.RollbackOf != "":
 		next.rollout.RollbackReason = last.Reason
 		p.moveChanges(last.ID, next, undoChange)
+	case last.State == api.RolloutCompleted && last.WithholdsInputs() && !p.changesWorkload(next):
+		// Scaling corrects nothing. The inputs stay rolled back, and need a rollout that says so.
+		rollback := api.Rollout{Inputs: last.Inputs, RollbackOf: last.RollbackOf, RollbackReason: last.RollbackReason}
+		p.moveChanges(last.ID, p.startInputRollout(mod, rollback), keepChange)
 	default:
 		isCorrection := p.changesWorkload(next)
 		p.moveChanges(last.ID, next, func(pl *api.BlueprintPlacement, c *api.InputChange) bool {
@@ -443,7 +449,7 @@ func (t *inputTracker) mergeSecrets() {
 		r := mr.rollout
 		isOpen := mr != newest && mr.isRollingOut() && r.State != api.RolloutPaused
 		if isOpen && r.RollbackOf == "" && mr.changesSecret() {
-			t.p.moveChanges(r.ID, newest, func(*api.BlueprintPlacement, *api.InputChange) bool { return true })
+			t.p.moveChanges(r.ID, newest, keepChange)
 		}
 	}
 }

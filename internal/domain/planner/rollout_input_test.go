@@ -205,6 +205,19 @@ func TestValueSharesTheFateOfItsVersion(t *testing.T) {
 	f.expectInputRollouts()
 }
 
+func TestScalingLeavesARolledBackValueInView(t *testing.T) {
+	const fields = `"place":{"replicas":%d},"values":{"mode":"ok"}`
+	f := appFleet(t, 2, "one {{ values.mode }}", fmt.Sprintf(fields, 1))
+	f.want(appModule(2, "two {{ values.mode }}", fmt.Sprintf(fields, 1)))
+	f.setValue("bad", "n1")
+	f.runFor(12*time.Minute, f.crashesOn("app", "/etc/app", "bad"))
+
+	f.want(appModule(3, "one {{ values.mode }}", fmt.Sprintf(fields, 2)))
+	f.runFor(2 * time.Minute)
+	f.expectFiles("/etc/app", "one ok|one ok")
+	f.expectInputRollouts("rollback of value mode completed")
+}
+
 // listFleet returns a fleet with one replica of db on n1, and app on the other nodes, which lists db.
 func listFleet(t *testing.T, nodes int, trigger string) *fleet {
 	f := appFleet(t, nodes, "", eachNode)
