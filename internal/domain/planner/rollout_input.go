@@ -3,6 +3,7 @@ package planner
 import (
 	"cmp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"muster.internal/api"
@@ -319,7 +320,9 @@ func (t *inputTracker) nextChange(n *node, pl *api.BlueprintPlacement, name stri
 	if isUnproven {
 		c.From = old.From
 	} else if current == c.To {
-		return c, false
+		if c.From = t.replacedSecret(c); c.From == "" {
+			return c, false
+		}
 	}
 
 	class := classOf(name)
@@ -436,6 +439,26 @@ func (t *inputTracker) rolloutFor(class rolloutClass, c api.InputChange) *module
 // holdsSecret reports whether rollout r, from muster 0.1.0, leads to the same version of a secret as change c.
 func holdsSecret(r *api.Rollout, c api.InputChange) bool {
 	return r.To.Secrets[strings.TrimPrefix(c.Name, resource.SecretPrefix)] == api.SecretVersionOf(c.To)
+}
+
+// replacedSecret returns the version of a secret that an unfinished rollout from muster 0.1.0 replaces with that of
+// change c, or "". The placements which that rollout has reached need the change too, for its verdict and its undo.
+func (t *inputTracker) replacedSecret(c api.InputChange) string {
+	name, isSecret := strings.CutPrefix(c.Name, resource.SecretPrefix)
+	if !isSecret || !t.mod.isRollingOut() {
+		return ""
+	}
+	r := t.mod.rollout
+	before := r.From.Secrets[name]
+	isReplaced := before != r.To.Secrets[name] && holdsSecret(r, c)
+	if !isReplaced || before == 0 || r.From.Version != r.To.Version {
+		return ""
+	}
+	hasOld := func(pl *api.BlueprintPlacement) bool { return pl.Secrets[name] == before }
+	if !t.p.anyPlacement(t.mod.placements, hasOld) {
+		return "" // a version that no placement uses has been deleted
+	}
+	return strconv.FormatInt(before, 10)
 }
 
 // mergeSecrets lets a new rollout of secrets take over from the unfinished ones, unless those are paused. Secrets

@@ -218,6 +218,30 @@ func TestScalingLeavesARolledBackValueInView(t *testing.T) {
 	f.expectInputRollouts("rollback of value mode completed")
 }
 
+func TestUndoReachesTheCanaryOfASecretFromBeforeAnUpgrade(t *testing.T) {
+	f := appFleet(t, 2, "", eachNode)
+	f.secrets = map[string]int64{"key": 1}
+	f.want(appModule(2, "{{ secret_key }}", eachNode))
+	f.converge()
+	crashes := f.crashesOn("app", "/etc/app", "key2")
+	f.secrets = map[string]int64{"key": 2}
+	f.runFor(12*time.Minute, crashes)
+
+	// Version 0.1.0 kept the change in the rollout of the module.
+	f.target.Rollouts = []api.Rollout{{
+		ID: "old", Kind: api.RolloutModule, Module: "app", State: api.RolloutHalted,
+		From: api.Revision{Version: 2, Secrets: map[string]int64{"key": 1}}, To: api.Revision{Version: 2, Secrets: f.secrets},
+	}}
+	f.on("app", "n1").Changes, f.on("app", "n2").Changes, f.on("app", "n1").Unverified.Rollouts = nil, nil, nil
+	f.runFor(time.Minute, crashes)
+	f.expectFiles("/etc/app", "key2|key1")
+
+	f.operate(lifecycle.UndoRollout, isInputRollout)
+	f.runFor(2*time.Minute, crashes)
+	f.expectFiles("/etc/app", "key1|key1")
+	f.expectRollout(api.RolloutCompleted)
+}
+
 // listFleet returns a fleet with one replica of db on n1, and app on the other nodes, which lists db.
 func listFleet(t *testing.T, nodes int, trigger string) *fleet {
 	f := appFleet(t, nodes, "", eachNode)
