@@ -98,7 +98,7 @@ func (p *plan) liveMembers(s stop, mod *moduleState) map[string]*api.BlueprintPl
 	for _, r := range mod.placements {
 		n, pl := p.resolve(r)
 		staysListed := pl.Declared() && pl.Unlisted == "" && !p.stops(s, r)
-		if staysListed && n.needsBudget(r.at) {
+		if staysListed && n.isServing(r.at) {
 			live[pl.ID] = pl
 		}
 	}
@@ -268,6 +268,47 @@ func (p *plan) listObstacle(n *node, pl *api.BlueprintPlacement, key string) (ob
 		return describeRollout(mr.rollout) + " cannot restart it", command + " --force --reason REASON"
 	}
 	return "", ""
+}
+
+// confirmRemaining returns why pl must not yet get a list from which a leaving placement is missing, or "". A member
+// that remains must have just answered a probe, because its node may have died unnoticed since the other began to leave.
+func (p *plan) confirmRemaining(mr *moduleRollout, pl *api.BlueprintPlacement) string {
+	for _, c := range pl.Changes {
+		mod := p.moduleStates[c.Name]
+		if !mr.owns(c) || mod == nil || isInEffect(pl, c) {
+			continue
+		}
+		if !p.anyPlacement(mod.placements, func(member *api.BlueprintPlacement) bool { return member.Unlisted != "" }) {
+			continue
+		}
+		remaining := slices.DeleteFunc(slices.Clone(mod.placements), func(r placementRef) bool {
+			n, member := p.resolve(r)
+			return member.Unlisted != "" || !n.isServing(r.at)
+		})
+		if slices.ContainsFunc(remaining, func(r placementRef) bool { return p.nodes[r.node].hasFreshProbe() }) {
+			continue
+		}
+		for _, r := range remaining[:min(len(remaining), spareProbes)] {
+			p.requestProbe(&p.nodes[r.node])
+		}
+		return "waiting to confirm the health of " + mod.name
+	}
+	return ""
+}
+
+// isCutOff reports whether one of the lists that the rollout changes for pl has no running member left, although
+// its module has one that is up.
+func (p *plan) isCutOff(mr *moduleRollout, pl *api.BlueprintPlacement) bool {
+	return slices.ContainsFunc(pl.Changes, func(c api.InputChange) bool {
+		mod := p.moduleStates[c.Name]
+		if !mr.owns(c) || mod == nil || mod.available == 0 {
+			return false
+		}
+		listed := p.membersOf(pl.Inputs[c.Name])
+		return !p.anyPlacement(mod.placements, func(member *api.BlueprintPlacement) bool {
+			return member.Declared() && slices.ContainsFunc(listed, func(m api.GroupMember) bool { return m.ID == member.ID })
+		})
+	})
 }
 
 // listKey returns the key of api.BlueprintPlacement.Inputs under which the version lists the placements of the

@@ -137,3 +137,16 @@ func TestRestartWaitsForClientsThatKnowNoOtherReplica(t *testing.T) {
 		t.Errorf("db was not restarted on n1:\n%s", f.lastReport())
 	}
 }
+
+func TestListKeepsALeaverUntilAnotherMemberAnswers(t *testing.T) {
+	f := listFleet(t, 6, "reload_on")
+	f.node("n1").Policy = api.PolicyQuiesce
+	for f.on("db", "n1").Unlisted == "" {
+		f.runFor(5 * time.Second)
+	}
+	f.hosts["n2"].dead, f.node("n2").Seen.Age = true, time.Minute // it has died, and has not been missed yet
+	f.runFor(2 * time.Minute)
+	if got := f.appliedFile("n6", "/etc/app"); !strings.Contains(got, "10.0.0.1") {
+		t.Errorf("n6 lists %s, want a list with 10.0.0.1:\n%s", got, f.lastReport())
+	}
+}

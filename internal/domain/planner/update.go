@@ -239,7 +239,7 @@ func (p *plan) updateInPlace(mr *moduleRollout, r placementRef) {
 			if !p.confirmResponsive(mr, n) {
 				return "waiting for its agent to respond"
 			}
-			return ""
+			return p.confirmRemaining(mr, pl)
 		}
 	}
 

@@ -111,6 +111,9 @@ func (p *plan) updateWait(mr *moduleRollout, n *node, at int) (stopCause, string
 		cause = forQuietUpdate
 	} else if mr.isAutomatic() {
 		cause = forAutomaticUpdate
+		// A client that knows no running member serves nobody, so its minimum protects nothing.
+		isStateless := !mod.desired.HoldsData() && mod.desired.Commands().OKToStop == nil
+		cause.skipBudget = isStateless && p.isCutOff(mr, pl)
 	}
 	// A placement that an unwanted revision has left broken is repaired outside the batches and the
 	// budget, once the canary has passed. If no member of a cluster is serving, a canary could not come
