@@ -32,7 +32,7 @@ func FindOwnDisks(from db.Querier, nodeID string, own blueprint.Own) ([]blueprin
 //
 // An expunged disk that a placement still uses is kept for now. The planner first ends that placement,
 // and then publishes a new declaration for the node.
-func withoutExpungedDisks(from db.Querier, nodeID string, all []resource.Resource) ([]resource.Resource, error) {
+func withoutExpungedDisks(from db.Querier, nodeID string, all []resource.Resource, parts []resource.Part) ([]resource.Resource, error) {
 	disks, err := FindOwnDisks(from, nodeID, all)
 	if err != nil {
 		return nil, err
@@ -51,7 +51,7 @@ func withoutExpungedDisks(from db.Querier, nodeID string, all []resource.Resourc
 		}
 	}
 	if len(expunged) > 0 {
-		all, _, _ = blueprint.WithoutDisks(all, expunged)
+		all, _, _ = blueprint.WithoutDisks(all, parts, expunged)
 	}
 	return all, nil
 }
@@ -68,7 +68,7 @@ func (s *Store) FindOwnInEffect(from db.Querier, nodeID string) (blueprint.Own, 
 	if err != nil {
 		return nil, err
 	}
-	return withoutExpungedDisks(from, nodeID, d.Resources)
+	return withoutExpungedDisks(from, nodeID, d.Resources, nil)
 }
 
 // CheckNoOwnData returns a conflict if any resource that is declared directly on a node holds data that

@@ -102,7 +102,7 @@ func (s *Store) CompleteDeclaration(from db.Querier, nodeID string, d resource.D
 		return d, nil, err
 	}
 	d.Generation = 0
-	d.Resources, err = withoutExpungedDisks(from, nodeID, d.Resources)
+	d.Resources, err = withoutExpungedDisks(from, nodeID, d.Resources, d.Parts)
 	if err != nil {
 		return d, nil, err
 	}

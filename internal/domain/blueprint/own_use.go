@@ -134,14 +134,15 @@ func RecordOf(disk *resource.DataDisk, diskRecords []api.NodeDisk) (found *api.N
 }
 
 // WithoutDisks returns a copy of the given resources that does not use the given disks. It also lists
-// the resources that it removed and stopped.
+// the resources that it removed and stopped. parts are those of the resources' declaration, and may be
+// nil if all resources are the node's own.
 //
 // It removes the disks and every path on them, because the agent would
 // otherwise create those paths on the file system below the mount point. Workloads that depend on a
 // removed resource, directly or not, are declared as stopped. Everything else stays, so that no
 // account or package is lost.
-func WithoutDisks(all []resource.Resource, disks []resource.Ref) (kept []resource.Resource, removed, stopped []resource.Ref) {
-	graph := resource.NewGraph(&resource.Declaration{Resources: all})
+func WithoutDisks(all []resource.Resource, parts []resource.Part, disks []resource.Ref) (kept []resource.Resource, removed, stopped []resource.Ref) {
+	graph := resource.NewGraph(&resource.Declaration{Resources: all, Parts: parts})
 	for i := range all {
 		if slices.ContainsFunc(disks, func(disk resource.Ref) bool { return isWithin(all[i].Path(), disk.Key()) }) {
 			removed = append(removed, all[i].Ref())

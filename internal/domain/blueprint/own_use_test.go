@@ -30,7 +30,7 @@ func TestWithoutDisksStopsWhatDependsOnThem(t *testing.T) {
 		t.Fatal(err)
 	}
 	before, _ := json.Marshal(d)
-	kept, removed, stopped := blueprint.WithoutDisks(d.Resources, []resource.Ref{"disk:/srv/d"})
+	kept, removed, stopped := blueprint.WithoutDisks(d.Resources, nil, []resource.Ref{"disk:/srv/d"})
 	const want = "[disk:/srv/d file:/srv/d/conf] [service:reads.service service:reloads.service service:follows.service service:beside.service container:mounts vm:guest] 9"
 	if got := fmt.Sprint(removed, stopped, len(kept)); got != want {
 		t.Errorf("got %s, want %s", got, want)
@@ -43,6 +43,22 @@ func TestWithoutDisksStopsWhatDependsOnThem(t *testing.T) {
 	}
 	if err := (&resource.Declaration{Resources: kept}).ValidateForDelivery(); err != nil {
 		t.Errorf("the agent would reject the result: %v", err)
+	}
+}
+
+func TestWithoutDisksLeavesOtherPartsRunning(t *testing.T) {
+	d, err := resource.Parse("test", []byte(`resources:
+- disk: {id: 00112233-4455-4677-8899-aabbccddeeff, identity: serial a, path: /srv/d, filesystem: xfs}
+- service: {name: own}
+- service: {name: web}
+`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	parts := []resource.Part{{ID: "web-1", Resources: []resource.Ref{"service:web.service"}}, {ID: resource.OwnPart}}
+	_, _, stopped := blueprint.WithoutDisks(d.Resources, parts, []resource.Ref{"disk:/srv/d"})
+	if got, want := fmt.Sprint(stopped), "[service:own.service]"; got != want {
+		t.Errorf("WithoutDisks stopped %s, want %s", got, want)
 	}
 }
 

@@ -39,7 +39,7 @@ func (n *Node) ownInEffect() blueprint.Own {
 	if len(expunged) == 0 {
 		return n.Own
 	}
-	kept, _, _ := blueprint.WithoutDisks(n.Own, expunged)
+	kept, _, _ := blueprint.WithoutDisks(n.Own, nil, expunged)
 	return kept
 }
 
@@ -80,7 +80,7 @@ func (p *plan) reportExpungedOwn(n *node) {
 		if !d.Expunged {
 			continue
 		}
-		_, removed, stopped := blueprint.WithoutDisks(n.input.Own, []resource.Ref{d.Ref})
+		_, removed, stopped := blueprint.WithoutDisks(n.input.Own, nil, []resource.Ref{d.Ref})
 		effect := api.JoinList(removed)
 		if len(stopped) > 0 {
 			effect += ", and does not run " + api.JoinList(stopped)
@@ -158,7 +158,7 @@ func (c *change) ownDiskEffects() (all []api.NodeImpact) {
 		lost := n.ownMounts(func(d blueprint.OwnDisk) bool { return c.disks[d.ID] && !d.Expunged })
 		if len(lost) > 0 {
 			entry := api.NodeImpact{ID: n.ID, Name: n.shortName()}
-			_, entry.Removed, entry.Stopped = blueprint.WithoutDisks(n.ownInEffect(), lost)
+			_, entry.Removed, entry.Stopped = blueprint.WithoutDisks(n.ownInEffect(), nil, lost)
 			all = append(all, entry)
 		}
 	}
