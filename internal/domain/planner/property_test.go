@@ -322,6 +322,10 @@ func (w *randomFleet) checkConverged() {
 		})
 		// A drained node leaves no budget for restarts.
 		resumes = resumes || strings.Contains(l.Text, "available and needs at least") && slices.ContainsFunc(f.nodes, func(n planner.Node) bool { return n.State == api.NodeQuiesced })
+		// Data that a placement left behind holds the removal of its disk or node until an operator gives it up by name.
+		resumes = resumes || slices.ContainsFunc(f.report.Waits, func(other api.PlanLine) bool {
+			return other.Attention == api.AttentionDataWaiting && other.Node == l.Node
+		})
 		lacksRoom := slices.ContainsFunc(f.report.Notes, func(l api.PlanLine) bool { return l.Reason == api.PlanStopsInPlace })
 		if len(f.report.Refused) == 0 && !lacksRoom && !resumes {
 			w.Errorf("waiting without any refusal: %s", l.Text)

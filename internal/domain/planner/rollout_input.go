@@ -320,7 +320,8 @@ func (t *inputTracker) nextChange(n *node, pl *api.BlueprintPlacement, name stri
 	if isUnproven {
 		c.From = old.From
 	} else if current == c.To {
-		if c.From = t.replacedSecret(c); c.From == "" {
+		c.From = t.replacedSecret(c)
+		if c.From == "" {
 			return c, false
 		}
 	}
