@@ -49,7 +49,9 @@ func (p *plan) awaitClients(s stop, at int) (first string) {
 	}
 	hasOthers := slices.ContainsFunc(clients, func(r placementRef) bool { return !isPeer(r) })
 	mayUnlist := hasOthers && !staysListed && !p.input.previewSkipsWaits
-	if mayUnlist && pl.Unlisted != s.cause.dns {
+	// Of two stops of one placement, such as a drain and a scale-down, the first in each pass gives the cause.
+	isFirstStop := cmp.Or(p.unlisted[placementRef{s.n.index, at}], s.cause.dns) == s.cause.dns
+	if mayUnlist && isFirstStop && pl.Unlisted != s.cause.dns {
 		p.unlist(s, at)
 	}
 	for _, r := range clients {
@@ -92,17 +94,24 @@ func (p *plan) stops(s stop, r placementRef) bool {
 	return r.node == s.n.index && slices.Contains(s.indexes, r.at) && !keepsRunning
 }
 
-// liveMembers returns, by ID, the placements of the module that go on serving after stop s.
+// liveMembers returns, by ID, the placements of the module that go on serving after stop s. Those that are
+// not verified count only if none is, because one that has just been started may not answer its clients yet.
 func (p *plan) liveMembers(s stop, mod *moduleState) map[string]*api.BlueprintPlacement {
-	live := map[string]*api.BlueprintPlacement{}
+	serving, verified := map[string]*api.BlueprintPlacement{}, map[string]*api.BlueprintPlacement{}
 	for _, r := range mod.placements {
 		n, pl := p.resolve(r)
 		staysListed := pl.Declared() && pl.Unlisted == "" && !p.stops(s, r)
 		if staysListed && n.isServing(r.at) {
-			live[pl.ID] = pl
+			serving[pl.ID] = pl
+		}
+		if staysListed && n.isVerified(r.at) {
+			verified[pl.ID] = pl
 		}
 	}
-	return live
+	if len(verified) > 0 {
+		return verified
+	}
+	return serving
 }
 
 // unlist takes the placement at the given index of stop s out of its clients' lists.
@@ -120,7 +129,7 @@ func (p *plan) unlist(s stop, at int) {
 	}
 	pl := n.editPlacement(at)
 	pl.Unlisted = cause
-	p.unlisted[placementRef{n.index, at}] = true
+	p.unlisted[placementRef{n.index, at}] = cause
 	mod.markChanged(n.index)
 	p.reportDone(n.subjectOf(pl), placementUnlisted, pl.Name, n.title())
 }
@@ -131,7 +140,8 @@ func (p *plan) keepUnlisted(s stop) {
 	for _, at := range s.indexes {
 		pl := &s.n.planned.Placements[at]
 		if pl.Unlisted != "" && s.cause.effect != restart && len(p.liveMembers(s, p.moduleState(pl.Module))) > 0 {
-			p.unlisted[placementRef{s.n.index, at}] = true
+			r := placementRef{s.n.index, at}
+			p.unlisted[r] = cmp.Or(p.unlisted[r], s.cause.dns, pl.Unlisted)
 		}
 	}
 }
@@ -141,7 +151,7 @@ func (p *plan) relist() {
 	byPosition := func(a, b placementRef) int { return cmp.Or(cmp.Compare(a.node, b.node), cmp.Compare(a.at, b.at)) }
 	for _, r := range slices.SortedFunc(maps.Keys(p.unlisted), byPosition) {
 		n, pl := p.resolve(r)
-		if pl.Declared() && p.unlisted[r] {
+		if pl.Declared() && p.unlisted[r] != "" {
 			continue
 		}
 		if pl.Declared() || len(p.report.Done) == 0 {

@@ -170,7 +170,7 @@ func loadPlanIn(memory *passMemory, in *Input, invalid *invalidDeclarations) *pl
 		strays:        blueprint.FindStrays(in.Parent, in.Lost),
 		wasExclusive:  map[string]bool{},
 		awaitedNodes:  map[fenceWait]bool{},
-		unlisted:      map[placementRef]bool{},
+		unlisted:      map[placementRef]api.WithdrawalCause{},
 		inputs:        map[*module.Module]*moduleInputs{},
 		workloads:     map[[2]*module.Module]bool{},
 

@@ -78,9 +78,9 @@ type plan struct {
 	lastOverlayAddress string
 	unreleased         map[string]bool // IDs of the placements that reportReleaseNeeded has reported
 
-	// unlisted holds the placements that have left their clients' lists. The value says whether this pass
-	// still wants to stop the placement.
-	unlisted map[placementRef]bool
+	// unlisted holds the placements that have left their clients' lists. The value says why this pass
+	// still wants to stop the placement, and is "" if it does not.
+	unlisted map[placementRef]api.WithdrawalCause
 
 	// Caches.
 	memory     *passMemory
@@ -428,7 +428,7 @@ func (p *plan) indexPlacements(n *node) {
 		mod.hasAbandoned = mod.hasAbandoned || pl.Abandoned || pl.AbandonedFor != 0
 		mod.hasChanges = mod.hasChanges || pl.Changes != nil
 		if pl.Unlisted != "" {
-			p.unlisted[placementRef{n.index, at}] = false
+			p.unlisted[placementRef{n.index, at}] = ""
 		}
 		mod.hasRestarts = mod.hasRestarts || pl.RestartRequested
 		mod.tasks.active = mod.tasks.active || hasTask(pl)

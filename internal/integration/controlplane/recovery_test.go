@@ -207,6 +207,7 @@ func TestNodesKeepWhatTheDatabaseLost(t *testing.T) {
 		wantUnavailable(p, rolledBack.PollBusy(p, 0, ""), api.TypeHeld) // as after enrolling again
 		wantUnavailable(p, poll(rolledBack), api.TypeHeld)
 		p.WantProblem(rolledBack.Client.LinkReport(ctx, resource.Report{Generation: 3, Outcome: resource.OutcomeOK}), api.CodeConflict)
+		describe(rolledBack)
 		p.OK(accept(rolledBack))
 		if a := rolledBack.MustPoll(p, 3); a.Generation != 4 || a.Declaration.Resources[0].File.Content != "old" {
 			p.Errorf("after accepting: %+v", a)

@@ -68,8 +68,10 @@ func (in *installation) checkDemo() (faulty string) {
 		t.Errorf("awaiting setup: %v, want SIM00001 to SIM00003", waiting)
 	}
 	rollouts, err := api.All(t.Context(), f.Rollouts, api.RolloutFilter{})
+	// The other rollouts are those of the faulty node's value.
+	rollouts = slices.DeleteFunc(rollouts, func(r api.Rollout) bool { return r.Kind != api.RolloutModule })
 	if err != nil || len(rollouts) != 6 || slices.ContainsFunc(rollouts, func(r api.Rollout) bool { return r.State != api.RolloutCompleted }) {
-		t.Errorf("rollouts = %+v (%v), want 6 that are completed", rollouts, err)
+		t.Errorf("rollouts of versions = %+v (%v), want 6 that are completed", rollouts, err)
 	}
 	for _, n := range nodes {
 		if p, err := f.MachinePower(t.Context(), n.ServerUUID); err != nil || p.BMC == nil {
