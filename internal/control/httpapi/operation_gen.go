@@ -2191,7 +2191,7 @@ func bindRollouts(a *API, o *api.Operation) {
 
 func bindRollout(a *API, o *api.Operation) {
 	type input struct {
-		Ref string `path:"ref" maxLength:"128" doc:"Rollout ID, or a module name for its latest rollout"`
+		Ref string `path:"ref" maxLength:"128" doc:"Rollout ID, or a module name for its unfinished or latest rollout"`
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.RolloutDetail, error) {
 		return s.Rollout(ctx, in.Ref)
@@ -2200,7 +2200,7 @@ func bindRollout(a *API, o *api.Operation) {
 
 func bindPauseRollout(a *API, o *api.Operation) {
 	type input struct {
-		Ref  string `path:"ref" maxLength:"128" doc:"Rollout ID, or a module name for its latest rollout"`
+		Ref  string `path:"ref" maxLength:"128" doc:"Rollout ID, or a module name for its unfinished or latest rollout"`
 		Body api.RolloutRequest
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Rollout, error) {
@@ -2210,7 +2210,7 @@ func bindPauseRollout(a *API, o *api.Operation) {
 
 func bindResumeRollout(a *API, o *api.Operation) {
 	type input struct {
-		Ref  string `path:"ref" maxLength:"128" doc:"Rollout ID, or a module name for its latest rollout"`
+		Ref  string `path:"ref" maxLength:"128" doc:"Rollout ID, or a module name for its unfinished or latest rollout"`
 		Body api.ResumeRolloutRequest
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Rollout, error) {
@@ -2220,7 +2220,7 @@ func bindResumeRollout(a *API, o *api.Operation) {
 
 func bindUndoRollout(a *API, o *api.Operation) {
 	type input struct {
-		Ref  string `path:"ref" maxLength:"128" doc:"Rollout ID, or a module name for its latest rollout"`
+		Ref  string `path:"ref" maxLength:"128" doc:"Rollout ID, or a module name for its unfinished or latest rollout"`
 		Body api.RolloutRequest
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Rollout, error) {
