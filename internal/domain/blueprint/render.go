@@ -7,6 +7,7 @@ package blueprint
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -155,7 +156,7 @@ func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resour
 	}
 	d := resource.Declaration{Generation: n.Generation, Resources: make([]resource.Resource, 0, size)}
 	positions := make(map[resource.Ref]int, size)
-	declaredBy := make([]string, 0, size) // for each of d.Resources, the name of its placement
+	declaredBy := make([]*api.BlueprintPlacement, 0, size) // for each of d.Resources, its first placement
 	for _, p := range placements {
 		if omitted[p.ID] {
 			continue
@@ -213,14 +214,14 @@ func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resour
 			switch {
 			case !isShared:
 				positions[ref] = len(d.Resources)
-				declaredBy = append(declaredBy, p.Name)
+				declaredBy = append(declaredBy, p)
 				d.Resources = append(d.Resources, filled[i])
 				pinSecrets(&d, &filled[i], p.Secrets)
-			case module.SameResource(&d.Resources[k], &filled[i]):
+			case module.SameResource(&d.Resources[k], &filled[i]), r.agreesWith(n, declaredBy[k], &d.Resources[k], p):
 				shareWorkload(&d.Resources[k], &filled[i])
 			default:
 				return d, fmt.Errorf("node %s: %s and %s have conflicting declarations of %s",
-					n.ID, declaredBy[k], p.Name, ref)
+					n.ID, declaredBy[k].Name, p.Name, ref)
 			}
 		}
 	}
@@ -240,6 +241,29 @@ func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resour
 	// a declaration that is sent without the account could be invalid.
 	limited.Revocations = append(limited.Revocations, sent...)
 	return *limited, nil
+}
+
+// agreesWith reports whether placement p would declare the given resource exactly as placement first does, if it
+// had the same inputs. Their rollouts reach the two at different times, and the resource follows that of first.
+func (r *Renderer) agreesWith(n *api.BlueprintNode, first *api.BlueprintPlacement, declared *resource.Resource, p *api.BlueprintPlacement) bool {
+	aligned := *p
+	aligned.Inputs = map[string]string{}
+	maps.Copy(aligned.Inputs, p.Inputs)
+	for name, value := range first.Inputs {
+		if strings.HasPrefix(name, "node.") || module.IsNodeVariable(name) {
+			aligned.Inputs[name] = value
+		}
+	}
+	own := r.templateValues(n, &aligned)
+	filled, err := module.Fill(currentResources(r.modules[key{p.Module, p.Version}], p), func(name string) (string, bool) {
+		group, field, isList := module.SplitListName(name)
+		isRelative := group == module.Peers || group == module.Admitted // to the module that reads it
+		if isList && !isRelative {
+			return r.memberList(first, group, field), true
+		}
+		return own(name)
+	})
+	return err == nil && slices.ContainsFunc(filled, func(other resource.Resource) bool { return module.SameResource(declared, &other) })
 }
 
 // FollowsInputs reports whether r, one of api.BlueprintPlacement.Revocations, only anticipates a new label or

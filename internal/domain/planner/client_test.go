@@ -150,3 +150,45 @@ func TestListKeepsALeaverUntilAnotherMemberAnswers(t *testing.T) {
 		t.Errorf("n6 lists %s, want a list with 10.0.0.1:\n%s", got, f.lastReport())
 	}
 }
+
+func TestModuleAndItsClientShareAFileWithItsList(t *testing.T) {
+	const file = `{file: {path: /etc/db, template: "{{ module.db.addresses }}"}}`
+	services := map[string]string{"no reload": `{name: tools}`, "reload": `{name: tools, reload_on: ["file:/etc/db"]}`}
+	for name, service := range services {
+		t.Run(name, func(t *testing.T) {
+			f := appFleet(t, 5, "", eachNode)
+			f.node("n1").Labels, f.node("n2").Labels = labelsOf("role=db"), labelsOf("role=db")
+			f.want(strings.Replace(dbReplicas(1, 2), "resources: [", "resources: ["+file+", ", 1))
+			f.want(`{module: tools, version: 1, place: {each_node: true}, after: [db], resources: [` + file + `, {service: ` + service + `}]}`)
+			f.converge()
+			f.node("n3").Labels = labelsOf("role=db")
+			f.node("n1").Policy = api.PolicyGracefulRemove
+			f.runFor(10*time.Minute, f.refusesNothing())
+			if got, want := f.appliedFile("n2", "/etc/db"), "10.0.0.2,10.0.0.3"; got != want {
+				t.Errorf("n2 lists %s, want %s:\n%s", got, want, f.lastReport())
+			}
+		})
+	}
+}
+
+func TestTwoModulesShareAFileWithALabel(t *testing.T) {
+	const file = `{file: {path: /etc/rack, template: "{{ node.labels.rack }}"}}`
+	f := appFleet(t, 4, "", eachNode)
+	f.want(`{module: a, version: 1, place: {each_node: true}, resources: [` + file + `]}`)
+	f.want(`{module: b, version: 1, place: {each_node: true}, rollout: {batch: 3}, resources: [` + file + `]}`)
+	f.converge()
+	for i := range f.nodes {
+		f.nodes[i].Labels = labelsOf("rack=new")
+	}
+	f.runFor(10*time.Minute, f.refusesNothing())
+	f.expectFiles("/etc/rack", "new|new|new|new")
+}
+
+// refusesNothing returns an observer that fails if the last plan has refused anything, such as a declaration.
+func (f *fleet) refusesNothing() func() {
+	return func() {
+		if len(f.report.Refused) > 0 {
+			f.t.Fatalf("the plan has refusals, want none:\n%s", f.lastReport())
+		}
+	}
+}
