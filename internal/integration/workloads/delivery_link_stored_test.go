@@ -23,6 +23,20 @@ func skipping(documents ...any) api.LinkPoll {
 	return api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true, Skipped: skipped}
 }
 
+// lastEntryOutsidePlanning returns the sequence number of the newest audit entry that is not about a blueprint
+// or a rollout. The planner writes those in the background, while it verifies a node's own resources.
+func lastEntryOutsidePlanning(p *Server) int64 {
+	p.Helper()
+	for e, err := range api.Each(p.Context(), p.Admin.Audit, api.AuditFilter{NewestFirst: true}) {
+		p.OK(err)
+		kind, _, _ := strings.Cut(e.Subject, "/")
+		if kind != "blueprint" && kind != "rollout" {
+			return e.Seq
+		}
+	}
+	return 0
+}
+
 func TestStoredDigestsAreThoseOfWhatWasSent(t *testing.T) {
 	ForEachServerWithReplicas(t, func(p *Server) {
 		ctx, h, other := p.Context(), p.NewAgent(1), p.NewAgent(2)
@@ -55,7 +69,7 @@ func TestStoredDigestsAreThoseOfWhatWasSent(t *testing.T) {
 		}
 
 		// Without a refresh, the machine still counts as seen when its agent starts.
-		head := p.AuditHead()
+		head := lastEntryOutsidePlanning(p)
 		p.Advance(time.Minute)
 		starting := all()
 		starting.Skipped.Starting = true
@@ -64,8 +78,8 @@ func TestStoredDigestsAreThoseOfWhatWasSent(t *testing.T) {
 		testbed.WaitFor(p, "the machine to be seen", func() bool {
 			return p.Clock().Sub(p.Registration(h.UUID).LastSeen) <= time.Second
 		})
-		if after := p.AuditHead(); after != head {
-			p.Errorf("the audit log went from %s to %s", head, after)
+		if after := lastEntryOutsidePlanning(p); after != head {
+			p.Errorf("the audit log went from entry %d to %d", head, after)
 		}
 
 		report.Lines[0].Reason = strings.Repeat("x", 5000)
