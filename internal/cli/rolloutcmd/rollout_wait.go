@@ -85,11 +85,19 @@ func WaitForOwnResources(a *cmdutil.App, f api.Fleet, nodeID string) cmdutil.Con
 	var r api.Rollout // the first that is seen, so that the wait fails if a later change supersedes it
 	return func(ctx context.Context) (string, error) {
 		d, err := f.Declaration(ctx, nodeID)
-		r.ID = cmp.Or(r.ID, cmdutil.OrZero(d.Own).Rollout)
-		if r.ID == "" {
+		if err != nil {
 			return "", err
 		}
-		return WaitForRollout(a, f, &r)(ctx)
+		r.ID = cmp.Or(r.ID, cmdutil.OrZero(d.Own).Rollout)
+		if r.ID == "" {
+			return "", nil
+		}
+		pending, err := WaitForRollout(a, f, &r)(ctx)
+		if api.IsCode(err, api.CodeNotFound) { // a change that is replaced before the planner sees it leaves no history
+			replaced := errors.New("the change of the node's own resources was superseded by a later change")
+			return "", cmdutil.WithHint(replaced, "muster machine config show "+nodeID)
+		}
+		return pending, err
 	}
 }
 

@@ -351,7 +351,11 @@ func (s *Service) describeStarted(ctx context.Context, ref string) (d api.Rollou
 		// The planner may have yet to start the rollout of a node's own resources.
 		i := slices.IndexFunc(in.Nodes, func(n planner.Node) bool { return n.OwnChange != nil && n.OwnChange.Rollout.ID == ref })
 		if i < 0 {
-			return d, loadErr
+			// It may also have started and completed that rollout between the two reads.
+			if _, err := s.LoadRollout(ctx, ref); err != nil {
+				return d, err
+			}
+			return s.describeStarted(ctx, ref)
 		}
 		r = in.Nodes[i].OwnChange.Rollout
 	}
