@@ -2,12 +2,10 @@ package nodeclient
 
 import (
 	"context"
-	"math/rand/v2"
 	"sync"
 	"time"
 
 	"muster.internal/internal/host/agent"
-	"muster.internal/internal/sys/ctxtime"
 )
 
 // A Clock is the client's only source of time, randomness and concurrency, so that a simulation can run
@@ -23,40 +21,6 @@ type Clock interface {
 	Go(ctx context.Context, run func(context.Context)) (stop func())
 }
 
-// A SystemClock is a Clock that runs in real time.
-type SystemClock struct {
-	Boot   string               // identifies the machine's current boot
-	Uptime func() time.Duration // returns the time since that boot
-}
-
-// NewSystemClock returns the clock of a machine that boots now.
-func NewSystemClock(boot string) SystemClock {
-	bootedAt := time.Now()
-	return SystemClock{Boot: boot, Uptime: func() time.Duration { return time.Since(bootedAt) }}
-}
-
-func (c SystemClock) Moment() agent.Moment {
-	return agent.Moment{Wall: time.Now(), Boot: c.Boot, Up: c.Uptime()}
-}
-
-func (SystemClock) Rand() float64 { return rand.Float64() }
-
-func (SystemClock) Sleep(ctx context.Context, d time.Duration) error { return ctxtime.Sleep(ctx, d) }
-
-func (SystemClock) WithTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(ctx, d)
-}
-
-func (SystemClock) Go(ctx context.Context, run func(context.Context)) (stop func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	var running sync.WaitGroup
-	running.Go(func() { run(ctx) })
-	return func() {
-		cancel()
-		running.Wait()
-	}
-}
-
 // A Waker interrupts the main loop's long poll or pause, because there is something to report or a reason
 // to apply the declaration. The zero value is ready to use, and it is safe for concurrent use.
 type Waker struct {
@@ -65,7 +29,7 @@ type Waker struct {
 	cancel  context.CancelFunc // ends the current wait; nil if there is none
 }
 
-// Wake ends the current wait. If there is none, it ends the next one.
+// Wake ends the current wait before it returns. If there is none, it ends the next one.
 func (w *Waker) Wake() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -86,18 +50,29 @@ func (w *Waker) Take() (pending bool) {
 // watch returns the context for a wait, which Wake cancels. The caller must call end after the wait.
 func (w *Waker) watch(ctx context.Context) (_ context.Context, end func() (wasWoken bool)) {
 	ctx, cancel := context.WithCancel(ctx)
+	w.beginWait(cancel)
+	return ctx, func() (wasWoken bool) {
+		cancel()
+		return w.endWait()
+	}
+}
+
+// beginWait makes Wake call cancel, until endWait is called. If a call of Wake is pending, it calls cancel
+// at once.
+func (w *Waker) beginWait(cancel context.CancelFunc) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.cancel = cancel
 	if w.pending {
 		cancel()
 	}
-	return ctx, func() (wasWoken bool) {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		cancel()
-		wasWoken = w.pending
-		w.cancel, w.pending = nil, false
-		return wasWoken
-	}
+}
+
+// endWait ends the current wait, if there is one. Like Take, it reports and withdraws a pending call of Wake.
+func (w *Waker) endWait() (wasWoken bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	wasWoken = w.pending
+	w.cancel, w.pending = nil, false
+	return wasWoken
 }

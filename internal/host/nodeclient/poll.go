@@ -29,12 +29,7 @@ func (c *Client) Next(request api.LinkPoll) (api.LinkResponse, error) {
 	request.Missed = !c.polls.lastWasAnswered
 	request.Skipped = c.describeSkipped()
 	p, began := c.newPoll(request), c.config.Clock.Moment().Up
-	ctx, end := c.config.Waker.watch(c.ctx)
-	if c.isApplying {
-		var cancel func()
-		ctx, cancel = c.protectPoll(ctx)
-		defer cancel()
-	}
+	ctx, end := c.watchPoll()
 	c.send(ctx, &p)
 	wasWoken := end()
 	if c.isReplaced() {
@@ -76,17 +71,23 @@ func (c *Client) Next(request api.LinkPoll) (api.LinkResponse, error) {
 // succession would otherwise interrupt every poll, and the agent would get no news until the last had ended.
 const minPollTime = 500 * time.Millisecond
 
-// protectPoll returns a context that ends with wakeCtx, but not within minPollTime.
-func (c *Client) protectPoll(wakeCtx context.Context) (_ context.Context, cancel func()) {
-	ctx, endPoll := context.WithCancel(c.ctx)
+// watchPoll returns the context for a poll, which the Waker cancels. While an apply is unfinished, it does
+// not do so within minPollTime. The caller must call end after the poll.
+func (c *Client) watchPoll() (_ context.Context, end func() (wasWoken bool)) {
+	waker := c.config.Waker
+	if !c.isApplying {
+		return waker.watch(c.ctx)
+	}
+	ctx, cancel := context.WithCancel(c.ctx)
 	stop := c.config.Clock.Go(ctx, func(ctx context.Context) {
 		if c.config.Clock.Sleep(ctx, minPollTime) == nil {
-			context.AfterFunc(wakeCtx, endPoll)
+			waker.beginWait(cancel)
 		}
 	})
-	return ctx, func() {
-		stop()
-		endPoll()
+	return ctx, func() (wasWoken bool) {
+		cancel()
+		stop() // first, so that beginWait cannot follow endWait
+		return waker.endWait()
 	}
 }
 
