@@ -121,7 +121,18 @@ var impureFuncs = map[string][]string{
 	"fmt":          {"Print", "Printf", "Println", "Scan", "Scanf", "Scanln"},
 	"math/rand/v2": {"Int", "IntN", "Int32", "Int32N", "Int64", "Int64N", "N", "Uint", "UintN", "Uint32", "Uint32N", "Uint64", "Uint64N", "Float32", "Float64", "NormFloat64", "ExpFloat64", "Perm", "Shuffle"},
 	"context":      {"WithTimeout", "WithDeadline", "AfterFunc"},
+
+	module + "/internal/sys/ctxtime": {"Sleep", "Align"},
+	module + "/internal/sys/safego":  {"Go", "After", "OnDone"},
 }
+
+// deterministic lists the packages that are not pure, but run in the scenario simulator's event queue. They
+// must get time, randomness and goroutines from a clock that is passed in. The simulator does not wait
+// for any other goroutine, such as the one in which context.AfterFunc calls its function.
+var deterministic = []string{"internal/host/nodeclient", "internal/host/patchjob", "internal/sim/hypervisor", "internal/sim/scenario"}
+
+// systemClockFile implements that clock for real machines.
+const systemClockFile = "internal/host/nodeclient/system_clock.go"
 
 // mustNotLink lists the packages that a program must not link, even indirectly.
 var mustNotLink = map[string][]string{
@@ -154,7 +165,7 @@ func TestArchitecture(t *testing.T) {
 	for _, c := range findViolations(pkgs) {
 		t.Error(c)
 	}
-	for _, pattern := range slices.Concat(pure, slices.Collect(maps.Keys(extraImports)), slices.Collect(maps.Keys(mustNotLink))) {
+	for _, pattern := range slices.Concat(pure, deterministic, slices.Collect(maps.Keys(extraImports)), slices.Collect(maps.Keys(mustNotLink))) {
 		if !slices.ContainsFunc(pkgs, func(p pkg) bool { return matches(p.path, pattern) }) {
 			t.Errorf("%s matches no package", pattern)
 		}
@@ -323,6 +334,9 @@ func findViolations(pkgs []pkg) (violations []string) {
 		if matches(p.path, pure...) {
 			checkPurity(p, report)
 		}
+		if matches(p.path, deterministic...) {
+			checkDeterminism(p, report)
+		}
 		for _, bad := range mustNotLink[p.path] {
 			if slices.Contains(p.deps, bad) {
 				report("%s must not link %s", p.path, bad)
@@ -370,34 +384,53 @@ func checkPurity(p pkg, report func(string, ...any)) {
 		}
 	}
 	for name, f := range p.files {
-		imported := map[string]string{} // local name to path
-		for _, i := range f.Imports {
-			path, _ := strconv.Unquote(i.Path.Value)
-			local := path[strings.LastIndex(path, "/")+1:]
-			if local == "v2" {
-				local = "rand"
-			}
-			if i.Name != nil {
-				local = i.Name.Name
-			}
-			imported[local] = path
+		for _, effect := range findSideEffects(f) {
+			report("%s is pure and must not %s: %s", p.path, effect, name)
 		}
-		ast.Inspect(f, func(n ast.Node) bool {
-			switch n := n.(type) {
-			case *ast.GoStmt:
-				report("%s is pure and must not start goroutines: %s", p.path, name)
-			case *ast.CallExpr:
-				if id, ok := n.Fun.(*ast.Ident); ok && (id.Name == "print" || id.Name == "println") {
-					report("%s is pure and must not call %s: %s", p.path, id.Name, name)
-				}
-			case *ast.SelectorExpr:
-				if x, ok := n.X.(*ast.Ident); ok && slices.Contains(impureFuncs[imported[x.Name]], n.Sel.Name) {
-					report("%s is pure and must not use %s.%s: %s", p.path, x.Name, n.Sel.Name, name)
-				}
-			}
-			return true
-		})
 	}
+}
+
+// checkDeterminism reports the side effects that would make a simulation depend on more than its seed.
+func checkDeterminism(p pkg, report func(string, ...any)) {
+	for name, f := range p.files {
+		if p.path+"/"+name == systemClockFile {
+			continue
+		}
+		for _, effect := range findSideEffects(f) {
+			report("%s runs in simulated time and must not %s: %s", p.path, effect, name)
+		}
+	}
+}
+
+// findSideEffects describes each go statement in f, and each use of impureFuncs or a built-in print function.
+func findSideEffects(f *ast.File) (effects []string) {
+	imported := map[string]string{} // local name to path
+	for _, i := range f.Imports {
+		path, _ := strconv.Unquote(i.Path.Value)
+		local := path[strings.LastIndex(path, "/")+1:]
+		if local == "v2" {
+			local = "rand"
+		}
+		if i.Name != nil {
+			local = i.Name.Name
+		}
+		imported[local] = path
+	}
+	for n := range ast.Preorder(f) {
+		switch n := n.(type) {
+		case *ast.GoStmt:
+			effects = append(effects, "start goroutines")
+		case *ast.CallExpr:
+			if id, ok := n.Fun.(*ast.Ident); ok && (id.Name == "print" || id.Name == "println") {
+				effects = append(effects, "call "+id.Name)
+			}
+		case *ast.SelectorExpr:
+			if x, ok := n.X.(*ast.Ident); ok && slices.Contains(impureFuncs[imported[x.Name]], n.Sel.Name) {
+				effects = append(effects, "use "+x.Name+"."+n.Sel.Name)
+			}
+		}
+	}
+	return effects
 }
 
 // checkGoroutines reports each start of a goroutine in which a panic would end the process.
@@ -460,6 +493,7 @@ func TestArchitectureViolations(t *testing.T) {
 	const good = "// Package a is good.\npackage a\n"
 	const unsafeGoroutine = "cmd/musterd must start goroutines with package safego: a.go"
 	const agent = "internal/host/agent"
+	const nodeclient = "internal/host/nodeclient"
 	imports := func(from, to string) pkg { return pkg{from, []string{module + "/" + to}, nil, file(good)} }
 	for _, c := range []struct {
 		name string
@@ -485,6 +519,8 @@ func TestArchitectureViolations(t *testing.T) {
 		{"randomness", pkg{agent, nil, nil, file(good + "import \"math/rand/v2\"\nvar n = rand.IntN(6)\n")}, agent + " is pure and must not use rand.IntN: a.go"},
 		{"goroutine", pkg{agent, nil, nil, file(good + "func f() { go f() }\n")}, agent + " is pure and must not start goroutines: a.go"},
 		{"printing", pkg{agent, nil, nil, file(good + "func f() { println() }\n")}, agent + " is pure and must not call println: a.go"},
+		{"goroutine that a simulation cannot see", pkg{nodeclient, nil, nil, file(good + "import \"context\"\nvar f = context.AfterFunc\n")},
+			nodeclient + " runs in simulated time and must not use context.AfterFunc: a.go"},
 		{"linked package", pkg{"cmd/muster-host", nil, []string{"fmt", "database/sql"}, file(good)}, "cmd/muster-host must not link database/sql"},
 		{"go statement", pkg{"cmd/musterd", nil, nil, file(good + "func f() { go f() }\n")}, unsafeGoroutine},
 		{"wait group", pkg{"cmd/musterd", nil, nil, file(good + "func f() { s.work.Go(f) }\n")}, unsafeGoroutine},
