@@ -100,7 +100,7 @@ const (
 	PlanStopped            PlanReason = "planning_stopped"    // an operator has stopped planning
 	PlanDiscarded          PlanReason = "plan_discarded"      // the plan violated an invariant
 	PlanRolloutHalted      PlanReason = "rollout_halted"      // see PlanLine.Rollout
-	PlanDeclarationInvalid PlanReason = "declaration_invalid" // the node keeps its previous declaration
+	PlanDeclarationInvalid PlanReason = "declaration_invalid" // the node keeps its previous declaration, or part of it
 	PlanChangeReverted     PlanReason = "change_reverted"     // the node reverted the change to the placement
 	PlanStopsInPlace       PlanReason = "stops_in_place"      // a drain stops a replica for which no other node has room
 	PlanBeingRemoved       PlanReason = "being_removed"       // a reachable node has yet to stop and remove the placement

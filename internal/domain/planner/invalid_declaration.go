@@ -152,13 +152,13 @@ func validityDigest(in *Input) (sum [sha256.Size]byte) {
 // reportFallback adds a line to the plan report if a node keeps part of its previous
 // declaration because the new one is invalid.
 func (p *plan) reportFallback(n *node) {
+	about := subject{node: n.planned.ID, reason: api.PlanDeclarationInvalid}
 	switch n.fallback.level {
 	case fallbackModules:
 		modules := strings.Join(sortedKeys(n.fallback.modules), ", ")
-		p.reportRefusal(subject{node: n.planned.ID}, invalidModulesWithheld, n.title(), modules, n.fallback.reason)
+		p.reportRefusal(about, invalidModulesWithheld, n.title(), modules, n.fallback.reason)
 	case fallbackPlacements, fallbackWithhold:
-		p.reportRefusal(subject{node: n.planned.ID, reason: api.PlanDeclarationInvalid},
-			previousDeclarationKept, n.title(), n.fallback.reason)
+		p.reportRefusal(about, previousDeclarationKept, n.title(), n.fallback.reason)
 	}
 }
 

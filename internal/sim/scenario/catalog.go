@@ -1,6 +1,7 @@
 package scenario
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -35,6 +36,9 @@ type catalogEntry struct {
 	config   string // template of the configuration file
 	restarts bool   // the container restarts when the file changes
 	reloads  bool   // a service reloads the file when it changes
+	// sharesWith names the module whose configuration file this one declares too. That module is applied first,
+	// and names itself.
+	sharesWith string
 	// checksConfig keeps the process from serving while the file has badWord.
 	checksConfig bool
 	// admitsPeers keeps a replica from serving until all others have loaded its address.
@@ -93,6 +97,16 @@ var catalog = map[string]catalogEntry{
 	"trust": {fields: `"place":{"each_node":true},` + defaultSetting, config: settings, isRelated: true},
 	"site":  {fields: `"place":{"each_node":true},"after":["certs","trust"],"health":{"port":8002}`, isRelated: true},
 
+	// Two modules that declare the same file, and roll out at different paces. Only the second restarts on it.
+	"common": {
+		fields: `"place":{"each_node":true},"rollout":{"batch":3},` + defaultSetting,
+		config: settings + " " + secretValue, sharesWith: "common", isRelated: true,
+	},
+	"daemon": {
+		fields: `"place":{"each_node":true},` + defaultSetting + `,"health":{"port":8004}`,
+		config: settings + " " + secretValue, sharesWith: "common", restarts: true, checksConfig: true, isRelated: true,
+	},
+
 	// Replicas, and a client for each way to read their addresses.
 	"backend":   {fields: `"place":{"replicas":1},"moves":"surge"`, isRelated: true},
 	"pool":      {fields: `"place":{"replicas":2,"minimum":1}`, isRelated: true},
@@ -116,6 +130,11 @@ const (
 )
 
 func (e catalogEntry) usesSecret() bool { return strings.Contains(e.config, secretValue) }
+
+// configPath returns the path of the configuration file of the named placement.
+func (e catalogEntry) configPath(placement string) string {
+	return "/etc/" + cmp.Or(e.sharesWith, placement) + ".conf"
+}
 
 // checkModule returns an error unless the catalog has the module.
 func checkModule(name string) error {
@@ -156,6 +175,7 @@ func catalogModule(name string, version int, d defect) (*module.Module, error) {
 	e := catalog[name]
 	var extra string // JSON of the resources that precede the file and the container, with a trailing comma
 	var diskID, restartOn string
+	path := e.configPath("{{ placement.name }}")
 	if strings.Contains(e.fields, "disk") || strings.Contains(e.fields, "durable") {
 		// Modules that share a disk must declare it identically, so all of them mark it as disposable.
 		// A module still counts as holding data if it has a caught_up check or an evacuate command.
@@ -177,18 +197,18 @@ func catalogModule(name string, version int, d defect) (*module.Module, error) {
 		extra = sharedResources(set)
 	}
 	if e.reloads {
-		extra = `{"service":{"name":"{{ placement.name }}.service","reload_on":["file:/etc/{{ placement.name }}.conf"]}},`
+		extra = `{"service":{"name":"{{ placement.name }}.service","reload_on":["file:` + path + `"]}},`
 	}
 	if d == poisons { // the version's own process works
 		e.config, d = string(poisons)+" "+e.config, ""
 	}
 	if e.restarts {
-		restartOn = `,"restart_on":["file:/etc/{{ placement.name }}.conf"]`
+		restartOn = `,"restart_on":["file:` + path + `"]`
 	}
 	m, err := module.Parse("catalog", fmt.Appendf(nil, `{"module":%q,"version":%d,%s,"resources":[%s
- {"file":{"path":"/etc/{{ placement.name }}.conf","template":%q,"secret":%t}},
+ {"file":{"path":%[10]q,"template":%[5]q,"secret":%[6]t}},
  {"container":{"name":"{{ placement.name }}","image":"%[1]s:%[2]d",
   "environment":{"MODULE":%[1]q,"PLACEMENT":"{{ placement.id }}","DISK":%[7]q,"DEFECT":%[8]q}%[9]s}}]}`,
-		name, version, e.fields, extra, e.config, e.usesSecret(), diskID, d, restartOn))
+		name, version, e.fields, extra, e.config, e.usesSecret(), diskID, d, restartOn, path))
 	return &m, err
 }

@@ -15,17 +15,26 @@ const badWord = "bad"
 
 // config returns the current content of the process's configuration file.
 func (p *process) config() string {
-	file := p.m.node.Resources.Entries[resource.NewRef(resource.KindFile, "/etc/"+p.name+".conf")].From
+	file := p.m.node.Resources.Entries[resource.NewRef(resource.KindFile, catalog[p.module].configPath(p.name))].From
 	if file == nil {
 		return ""
 	}
 	return file.File.Content
 }
 
+// configOwner returns the module whose rollouts change the process's configuration file.
+func (p *process) configOwner() string {
+	first := catalog[p.module].sharesWith
+	if slices.ContainsFunc(p.m.sortedProcesses(), func(other *process) bool { return other.module == first }) {
+		return first
+	}
+	return p.module
+}
+
 // findCulprits returns the modules whose configuration files keep the process from serving.
 func (p *process) findCulprits() (modules []string) {
 	if catalog[p.module].checksConfig && strings.Contains(p.config(), badWord) {
-		modules = append(modules, p.module)
+		modules = append(modules, p.configOwner())
 	}
 	for _, name := range p.m.w.versions[p.image].module.After {
 		for ref, entry := range p.m.node.Resources.Entries {

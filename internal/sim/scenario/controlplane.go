@@ -232,7 +232,8 @@ func (p *controlPlane) runPlanner() {
 		p.logPlan(report)
 	}
 	for _, l := range report.Refused {
-		if l.Reason == api.PlanDiscarded {
+		// The catalog's modules are valid in every combination that the planner may choose.
+		if l.Reason == api.PlanDiscarded || l.Reason == api.PlanDeclarationInvalid {
 			p.w.fail("%s", l.Text)
 		}
 	}

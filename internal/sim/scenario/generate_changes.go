@@ -13,7 +13,11 @@ const FirstChangeSeed = 10001
 // deployRelatedModules deploys some of the modules that use values or depend on each other.
 func (g *generator) deployRelatedModules() {
 	clients := []string{"restarter", "reloader", "reader"}
-	for _, set := range [][]string{{"app"}, {"front"}, {"certs", "trust", "site"}, {"backend", "pool", g.pickOne(clients), g.pickOne(clients)}} {
+	sets := [][]string{
+		{"app"}, {"front"}, {"certs", "trust", "site"}, {"common", "daemon"},
+		{"backend", "pool", g.pickOne(clients), g.pickOne(clients)},
+	}
+	for _, set := range sets {
 		if g.rng.IntN(3) == 0 {
 			continue
 		}
@@ -82,6 +86,7 @@ func (g *generator) addChange() {
 func (g *generator) addDecision() {
 	if g.rng.IntN(2) == 0 {
 		within := []time.Duration{30 * time.Second, 20 * time.Minute}[g.rng.IntN(2)]
-		g.addLater(within, "rollout %s %s", g.pickOne([]string{"app", "certs", "trust"}), g.pickOne([]string{"undo", "undo", "resume", "pause"}))
+		module := g.pickOne([]string{"app", "certs", "trust", "common", "daemon"})
+		g.addLater(within, "rollout %s %s", module, g.pickOne([]string{"undo", "undo", "resume", "pause"}))
 	}
 }
