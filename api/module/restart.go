@@ -14,25 +14,40 @@ import (
 // modules; see SampleWorkloads. Variables that are fixed for a placement, such as placement.name, are
 // omitted. Both lists are sorted.
 func (m *Module) RestartInputs(neighbors ...resource.Resource) (variables, secrets []string) {
-	return m.triggerInputs(neighbors, (*resource.Graph).Triggers)
+	return m.triggerInputs(neighbors, (*resource.Graph).Triggers, true)
 }
 
 // StoppingInputs is like RestartInputs, but leaves out the variables whose change only reloads a service.
 func (m *Module) StoppingInputs(neighbors ...resource.Resource) (variables []string) {
-	variables, _ = m.triggerInputs(neighbors, (*resource.Graph).RestartOn)
+	variables, _ = m.triggerInputs(neighbors, (*resource.Graph).RestartOn, true)
 	return variables
 }
 
-// NeighborInputs is like RestartInputs, but returns only what restarts a placement of the other module.
+// NeighborInputs is like RestartInputs, but returns only what restarts or reloads a placement of the other module.
 func (m *Module) NeighborInputs(other *Module) (variables, secrets []string) {
-	return m.triggerInputs(other.SampleWorkloads(), nil)
+	return m.triggerInputs(other.SampleWorkloads(), (*resource.Graph).Triggers, false)
+}
+
+// SharedInputs returns the template variables and the secrets of the resources that both m and the other
+// module declare.
+func (m *Module) SharedInputs(other *Module) (variables, secrets []string) {
+	declared := map[resource.Ref]bool{}
+	for _, r := range other.fillSample(other.Resources) {
+		declared[r.Ref()] = true
+	}
+	var shared Module
+	for i, r := range m.fillSample(m.Resources) {
+		if declared[r.Ref()] {
+			shared.Resources = append(shared.Resources, m.Resources[i])
+		}
+	}
+	return shared.Names(), shared.Secrets()
 }
 
 // triggerInputs returns the variables and secrets of the resources of m whose change disrupts one of the
-// given workloads or m itself. ownTriggers returns what disrupts a resource of m. If it is nil, only the
-// given workloads count.
+// given workloads, or m itself if includesOwn is set. triggers returns what disrupts a resource.
 func (m *Module) triggerInputs(
-	neighbors []resource.Resource, ownTriggers func(*resource.Graph, resource.Ref) []resource.Ref,
+	neighbors []resource.Resource, triggers func(*resource.Graph, resource.Ref) []resource.Ref, includesOwn bool,
 ) (variables, secrets []string) {
 	var restarting []resource.Resource
 	for _, list := range m.ResourceLists() {
@@ -40,15 +55,15 @@ func (m *Module) triggerInputs(
 		graph := resource.NewGraph(&resource.Declaration{Resources: slices.Concat(filled, neighbors)})
 		disruptive := map[resource.Ref]bool{}
 		for i := range neighbors {
-			for _, trigger := range graph.RestartOn(neighbors[i].Ref()) {
+			for _, trigger := range triggers(graph, neighbors[i].Ref()) {
 				disruptive[trigger] = true
 			}
 		}
 		for i := range filled {
 			r := &filled[i]
 			isDisruptive := r.IsWorkload() || r.Disk != nil || r.Network != nil
-			if ownTriggers != nil && isDisruptive {
-				for _, ref := range append(ownTriggers(graph, r.Ref()), r.Ref()) {
+			if includesOwn && isDisruptive {
+				for _, ref := range append(triggers(graph, r.Ref()), r.Ref()) {
 					disruptive[ref] = true
 				}
 			}

@@ -7,7 +7,6 @@ package blueprint
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -42,7 +41,7 @@ func NewRenderer(b *api.Blueprint) *Renderer {
 	r := &Renderer{
 		b:           b,
 		modules:     map[key]*module.Module{},
-		order:       sortModules(b.Modules),
+		order:       SortModules(b.Modules),
 		lists:       map[string]string{},
 		nodes:       make(map[string]*api.BlueprintNode, len(b.Nodes)),
 		guests:      make(map[string]*api.Guest, len(b.Guests)),
@@ -67,9 +66,9 @@ func NewRenderer(b *api.Blueprint) *Renderer {
 	return r
 }
 
-// sortModules returns the modules in dependency order. Base modules come first, and
+// SortModules returns the modules in dependency order. Base modules come first, and
 // ties are broken by name.
-func sortModules(all []module.Module) (order []*module.Module) {
+func SortModules(all []module.Module) (order []*module.Module) {
 	sorted := make([]*module.Module, len(all))
 	for i := range all {
 		sorted[i] = &all[i]
@@ -217,7 +216,7 @@ func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resour
 				declaredBy = append(declaredBy, p)
 				d.Resources = append(d.Resources, filled[i])
 				pinSecrets(&d, &filled[i], p.Secrets)
-			case module.SameResource(&d.Resources[k], &filled[i]), r.agreesWith(n, declaredBy[k], &d.Resources[k], p):
+			case module.SameResource(&d.Resources[k], &filled[i]), r.agreesWith(n, declaredBy[k], &d.Resources[k], p, i):
 				shareWorkload(&d.Resources[k], &filled[i])
 			default:
 				return d, fmt.Errorf("node %s: %s and %s have conflicting declarations of %s",
@@ -243,27 +242,19 @@ func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resour
 	return *limited, nil
 }
 
-// agreesWith reports whether placement p would declare the given resource exactly as placement first does, if it
-// had the same inputs. Their rollouts reach the two at different times, and the resource follows that of first.
-func (r *Renderer) agreesWith(n *api.BlueprintNode, first *api.BlueprintPlacement, declared *resource.Resource, p *api.BlueprintPlacement) bool {
-	aligned := *p
-	aligned.Inputs = map[string]string{}
-	maps.Copy(aligned.Inputs, p.Inputs)
-	for name, value := range first.Inputs {
-		if strings.HasPrefix(name, "node.") || module.IsNodeVariable(name) {
-			aligned.Inputs[name] = value
-		}
-	}
-	own := r.templateValues(n, &aligned)
-	filled, err := module.Fill(currentResources(r.modules[key{p.Module, p.Version}], p), func(name string) (string, bool) {
-		group, field, isList := module.SplitListName(name)
+// agreesWith reports whether placement p would declare its resource at the given index exactly as placement first
+// does, if it had the same inputs. Their rollouts reach the two at different times, and the resource follows that of first.
+func (r *Renderer) agreesWith(n *api.BlueprintNode, first *api.BlueprintPlacement, declared *resource.Resource, p *api.BlueprintPlacement, at int) bool {
+	unfilled := currentResources(r.modules[key{p.Module, p.Version}], p)[at : at+1]
+	filled, err := module.Fill(unfilled, func(name string) (string, bool) {
+		group, _, isList := module.SplitListName(name)
 		isRelative := group == module.Peers || group == module.Admitted // to the module that reads it
-		if isList && !isRelative {
-			return r.memberList(first, group, field), true
+		if isList && !isRelative || strings.HasPrefix(name, "node.") || module.IsNodeVariable(name) {
+			return r.templateValues(n, first)(name)
 		}
-		return own(name)
+		return r.templateValues(n, p)(name)
 	})
-	return err == nil && slices.ContainsFunc(filled, func(other resource.Resource) bool { return module.SameResource(declared, &other) })
+	return err == nil && module.SameResource(declared, &filled[0])
 }
 
 // FollowsInputs reports whether r, one of api.BlueprintPlacement.Revocations, only anticipates a new label or

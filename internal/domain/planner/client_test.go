@@ -184,6 +184,48 @@ func TestTwoModulesShareAFileWithALabel(t *testing.T) {
 	f.expectFiles("/etc/rack", "new|new|new|new")
 }
 
+// A replica's list of its own module keeps a leaver until that has stopped, so confirmRemaining has nothing to confirm.
+func TestPeersListALeaverUntilItStops(t *testing.T) {
+	for _, list := range []string{"peers", "module.app"} {
+		t.Run(list, func(t *testing.T) {
+			f := appFleet(t, 4, "{{ "+list+".addresses }}", threeReplicas)
+			f.want(`{module: tools, version: 1, place: {each_node: true}, after: [app], resources: [
+				{file: {path: /etc/tools, template: "{{ module.app.addresses }}"}}, {service: {name: tools, reload_on: ["file:/etc/tools"]}}]}`)
+			f.converge()
+			replicas, wasUnlisted := f.where("app"), false
+			leaver, peer := f.node(replicas[0]), replicas[1]
+			leaver.Policy = api.PolicyGracefulRemove
+			f.runFor(5*time.Minute, func() {
+				if slices.Contains(f.where("app"), leaver.ID) {
+					wasUnlisted = wasUnlisted || f.on("app", leaver.ID).Unlisted != ""
+					if got := f.appliedFile(peer, "/etc/app"); !strings.Contains(got, leaver.Address) {
+						t.Fatalf("%s lists %s, want a list with %s, which still runs", peer, got, leaver.Address)
+					}
+				}
+			})
+			if !wasUnlisted {
+				t.Errorf("the replica never left its clients' lists:\n%s", f.lastReport())
+			}
+		})
+	}
+}
+
+// A replica is a member of its own list, so it is never cut off. It may be the only one that serves.
+func TestReplicaThatHasLostItsPeersKeepsToItsMinimum(t *testing.T) {
+	for _, list := range []string{"peers", "module.app"} {
+		t.Run(list, func(t *testing.T) {
+			f := appFleet(t, 3, "{{ "+list+".addresses }}", `"place":{"replicas":2,"minimum":1}`)
+			replicas := f.where("app")
+			lost, survivor := f.node(replicas[0]), replicas[1]
+			lost.Policy = api.PolicyExpunged
+			f.runFor(5 * time.Minute) // each plan is checked against the minimum
+			if got := f.appliedFile(survivor, "/etc/app"); strings.Contains(got, lost.Address) {
+				t.Errorf("%s lists %s, want a list without %s:\n%s", survivor, got, lost.Address, f.lastReport())
+			}
+		})
+	}
+}
+
 // refusesNothing returns an observer that fails if the last plan has refused anything, such as a declaration.
 func (f *fleet) refusesNothing() func() {
 	return func() {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -13,6 +14,8 @@ import (
 
 // The neighbors of a placement are the placements of other modules on its node. A change to a placement
 // restarts a neighbor whose container mounts one of its files, or whose service has one as a drop-in.
+// A resource that both declare follows the inputs of the one that is applied first, whose rollout therefore
+// restarts or reloads the other.
 
 // workloadsBeside returns made-up workloads of every module version, except for those of the named module.
 func (p *plan) workloadsBeside(name string) (all []resource.Resource) {
@@ -38,6 +41,7 @@ type neighborKey struct{ old, next, neighbor *module.Module }
 type neighborEffect struct {
 	version            bool // the change of the version itself
 	variables, secrets []string
+	shared             []string // the inputs of the resources that both declare; see api.InputChange.Name
 }
 
 func (p *plan) neighborEffectOf(key neighborKey) neighborEffect {
@@ -45,13 +49,20 @@ func (p *plan) neighborEffectOf(key neighborKey) neighborEffect {
 	if !known {
 		e.version = key.old != key.next && key.old.RestartsNeighbor(key.next, key.neighbor)
 		e.variables, e.secrets = key.next.NeighborInputs(key.neighbor)
+		variables, secrets := key.next.SharedInputs(key.neighbor)
+		for _, name := range variables {
+			e.shared = append(e.shared, blueprint.InputKey(name))
+		}
+		for _, name := range secrets {
+			e.shared = append(e.shared, resource.SecretPrefix+name)
+		}
 		p.neighborEffects[key] = e
 	}
 	return e
 }
 
 // withRestartedNeighbors returns the given index of a placement on node n, followed by those of the
-// neighbors that restart when the placement gets the version, secrets and inputs of revised. They all need
+// neighbors that restart or reload when the placement gets the version, secrets and inputs of revised. They all need
 // room in their modules' disruption budgets, and are all verified afterward.
 func (p *plan) withRestartedNeighbors(n *node, at int, revised *api.BlueprintPlacement) []int {
 	pl, indexes := &n.planned.Placements[at], []int{at}
@@ -76,6 +87,88 @@ func (p *plan) withRestartedNeighbors(n *node, at int, revised *api.BlueprintPla
 		}
 	}
 	return indexes
+}
+
+// neighborBatchWait returns why the node's placements at the given indexes must wait for room in their own modules'
+// batches, or "". It paces the neighbors in an automatic rollout, to which the limit on disrupted nodes does not apply.
+func (p *plan) neighborBatchWait(n *node, neighbors []int) string {
+	for _, at := range neighbors {
+		mod := p.moduleState(n.planned.Placements[at].Module)
+		if mod.desired == nil || !n.needsBudget(at) {
+			continue
+		}
+		room := mod.pace().Batch.Of(len(mod.placements))
+		for _, r := range mod.placements {
+			if other := &p.nodes[r.node]; other != n && other.isReachable() && p.isRestarting(mod, other, r.at) {
+				room--
+			}
+			if room <= 0 {
+				return "waiting for placements of " + mod.name + " to be verified"
+			}
+		}
+	}
+	return ""
+}
+
+// sharersOf returns the neighbors of pl, on node n, that also declare a resource in which pl uses the named input.
+func (p *plan) sharersOf(n *node, pl *api.BlueprintPlacement, name string) (all []*api.BlueprintPlacement) {
+	m := p.versionOf(pl)
+	for i := range n.planned.Placements {
+		other := &n.planned.Placements[i]
+		_, hasInput := other.Input(name)
+		neighbor := p.versionOf(other)
+		if other.Module == pl.Module || !other.InDeclaration() || !hasInput || m == nil || neighbor == nil {
+			continue
+		}
+		if slices.Contains(p.neighborEffectOf(neighborKey{m, m, neighbor}).shared, name) {
+			all = append(all, other)
+		}
+	}
+	return all
+}
+
+// sharedValue returns the value of the named input with which pl starts on node n. That is the value of a neighbor that
+// shares a resource with pl, because only a rollout may change that resource. Otherwise it is the given value.
+func (p *plan) sharedValue(n *node, pl *api.BlueprintPlacement, name, value string) string {
+	label, isLabel := strings.CutPrefix(name, module.LabelPrefix)
+	isRequired := isLabel && slices.Contains(p.inputsInUse(pl).requiredLabels, label)
+	for _, other := range p.sharersOf(n, pl, name) {
+		if shared, _ := other.Input(name); shared != "" || !isRequired {
+			return shared
+		}
+	}
+	return value
+}
+
+// sharerWait returns why pl, on node n, must not get the rollout's inputs before a neighbor has them, or "". The
+// resource that both declare would not change, so pl would be verified with inputs that it has never tried.
+// Versions do not wait, because swapResources may need both at once. Neither does a rollback or a revocation.
+func (p *plan) sharerWait(mr *moduleRollout, n *node, pl *api.BlueprintPlacement) string {
+	if mr.changesVersion() || mr.rollout.Revokes || p.input.Parent == nil {
+		return ""
+	}
+	for _, c := range pl.Changes {
+		if !mr.owns(c) || c.Undone {
+			continue
+		}
+		for _, other := range p.sharersOf(n, pl, c.Name) {
+			isPending := func(o api.InputChange) bool { return o.Name == c.Name && !isInEffect(other, o) }
+			if slices.ContainsFunc(other.Changes, isPending) && p.isAppliedBefore(other.Module, pl.Module) {
+				return "it shares a resource with " + other.Module + ", which has to get the change first"
+			}
+		}
+	}
+	return ""
+}
+
+// isAppliedBefore reports whether module a precedes module b in the declarations of the parent blueprint.
+func (p *plan) isAppliedBefore(a, b string) bool {
+	if p.appliedOrder == nil {
+		for _, m := range blueprint.SortModules(p.input.Parent.Modules) {
+			p.appliedOrder = append(p.appliedOrder, m.Name)
+		}
+	}
+	return slices.Index(p.appliedOrder, a) < slices.Index(p.appliedOrder, b)
 }
 
 // restartedByChange returns the IDs of the placements on a node in which the agent would restart a

@@ -95,6 +95,7 @@ type plan struct {
 	sampleWorkloads map[versionKey][]resource.Resource
 	clusterSecrets  map[string]bool // see findClusterSecrets
 	neighborEffects map[neighborKey]neighborEffect
+	appliedOrder    []string // module names; see isAppliedBefore
 }
 
 // A versionKey identifies one version of a module.

@@ -297,6 +297,9 @@ func (t *inputTracker) pinInputs(r placementRef) {
 				value = open.From // an unproven secret must not spread through new placements
 			}
 		}
+		if !found && isStarting {
+			value = t.p.sharedValue(n, pl, name, value)
+		}
 		next.SetInput(name, value)
 	}
 	t.p.reportIfUnexplained(n.subjectOf(pl), inputsRecorded, pl.Name, n.title())
@@ -502,7 +505,8 @@ func (t *inputTracker) changeStarting() {
 				mayChange = pl.Version == t.mod.target
 			}
 			restartsNeighbor := len(p.withRestartedNeighbors(n, r.at, mr.revised(pl))) > 1
-			if mayChange && !restartsNeighbor && p.revisionBlocker(mr, n, pl) == nil {
+			involvesNeighbor := restartsNeighbor || p.sharerWait(mr, n, pl) != ""
+			if mayChange && !involvesNeighbor && p.revisionBlocker(mr, n, pl) == nil {
 				p.applyChanges(mr, n.editPlacement(r.at))
 				mr.countChange()
 			}

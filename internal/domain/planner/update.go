@@ -233,6 +233,12 @@ func (p *plan) updateInPlace(mr *moduleRollout, r placementRef) {
 	}
 	s := stop{cause: cause, n: n, indexes: p.withRestartedNeighbors(n, r.at, mr.revised(pl)), within: mr}
 	isPaced := cause.inRollout && !mr.isForced()
+	if isPaced && mr.isAutomatic() {
+		if reason := p.neighborBatchWait(n, s.indexes[1:]); reason != "" {
+			wait(reason)
+			return
+		}
+	}
 	if isPaced && !p.isWithdrawalRunning(n, r.at, 0) {
 		// Probe the node only once all other checks have passed, so that a blocked rollout causes no probes.
 		s.ready = func() string {

@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -112,8 +113,11 @@ func (p *plan) updateWait(mr *moduleRollout, n *node, at int) (stopCause, string
 	} else if mr.isAutomatic() {
 		cause = forAutomaticUpdate
 		// A client that knows no running member serves nobody, so its minimum protects nothing.
-		isStateless := !mod.desired.HoldsData() && mod.desired.Commands().OKToStop == nil
-		cause.skipBudget = isStateless && p.isCutOff(mr, pl)
+		isStateful := func(i int) bool {
+			m := p.moduleState(n.planned.Placements[i].Module).desired
+			return m != nil && (m.HoldsData() || m.Commands().OKToStop != nil)
+		}
+		cause.skipBudget = p.isCutOff(mr, pl) && !slices.ContainsFunc(p.withRestartedNeighbors(n, at, mr.revised(pl)), isStateful)
 	}
 	// A placement that an unwanted revision has left broken is repaired outside the batches and the
 	// budget, once the canary has passed. If no member of a cluster is serving, a canary could not come
@@ -126,6 +130,8 @@ func (p *plan) updateWait(mr *moduleRollout, n *node, at int) (stopCause, string
 	}
 	// A placement that is down loses nothing by a new list, and may need it to come up.
 	needsList := mr.isAutomatic() && !mr.isOnHold() && !n.needsBudget(at)
+	disturbsNeighbor := needsList && slices.ContainsFunc(p.withRestartedNeighbors(n, at, mr.revised(pl)), n.needsBudget)
+	needsList = needsList && !disturbsNeighbor
 	isUrgent := p.isUrgent(mr, pl)
 	reason := p.deferReason(mr, n, pl)
 	switch {
@@ -146,9 +152,14 @@ func (p *plan) updateWait(mr *moduleRollout, n *node, at int) (stopCause, string
 	if other := p.awaitedVerdict(mr, n, at); other != nil {
 		return cause, "it is being verified for " + describeRollout(other.rollout)
 	}
+	if reason := p.sharerWait(mr, n, pl); reason != "" && !needsList {
+		return cause, cmp.Or(mr.holdReason(), reason)
+	}
 	switch {
 	case repairs || needsList:
 		return forRepair, ""
+	case disturbsNeighbor && n.currentReport(at) == nil: // a placement that has never been up could not fail the rollout
+		return cause, "waiting for it to start"
 	case mr.updateSlots() <= 0:
 		return cause, mr.paceReason()
 	case interrupts && mr.batchIsTaken() && !p.isWithdrawn(pl, api.WithdrawForRestart):
