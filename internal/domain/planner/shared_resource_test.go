@@ -166,6 +166,36 @@ func TestSecondModuleWaitsForAPausedFirst(t *testing.T) {
 	})
 }
 
+func TestSecondModuleDoesNotCompleteWhatTheFirstHasRolledBack(t *testing.T) {
+	input := sharedInputs["value"]
+	f := sharingFleet(t, input.template, "")
+	input.change(f)
+	f.runFor(12*time.Minute, f.crashesOn("first", sharedPath, input.changed), f.claimsNoSuccess(input))
+	f.expectChanged(input, 0)
+	f.expectInputRollouts("value mode stalled", "rollback of value mode completed")
+
+	f.setValue("corrected", sharingNodes...)
+	f.runFor(3 * time.Minute)
+	f.expectFiles(sharedPath, "corrected|corrected|corrected|corrected|-|-")
+	f.expectInputRollouts("value mode completed", "value mode completed")
+}
+
+func TestLostListRestartsNoStatefulSecondModuleBelowItsMinimum(t *testing.T) {
+	template := sharedInputs["list"].template
+	f := sharingFleet(t, template, "")
+	stateful := sharingModule("second", template, "health: {port: 80, caught_up: /sync},", serviceOnSharedFile("restart_on"))
+	f.want(strings.NewReplacer("version: 1", "version: 2", "each_node: true", "each_node: true, minimum: 3").Replace(stateful))
+	f.converge()
+	f.hosts["n4"].unhealthy[f.on("second", "n4").ID] = "it crashed"
+	f.collectInventory("n4")
+	before := f.appliedFile("n1", sharedPath)
+	f.node(f.where("db")[0]).Policy = api.PolicyExpunged
+	f.runFor(2 * time.Minute)
+	if got := f.appliedFile("n1", sharedPath); got != before {
+		t.Errorf("n1 lists %s, want %s until second has a placement to spare:\n%s", got, before, f.lastReport())
+	}
+}
+
 func TestRemovalOfTheFirstModuleSpreadsNoBadFile(t *testing.T) {
 	forEachSharedInput(t, func(f *fleet, input sharedInput) {
 		crashes := f.crashesOn("second", sharedPath, input.changed)
