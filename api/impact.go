@@ -118,6 +118,9 @@ type Impact struct {
 	Module string `json:"module"`
 	// MatchesNoNode is set if no node has the labels that the module requires.
 	MatchesNoNode bool `json:"matches_no_node,omitempty"`
+	// BlockingMinimum is the module's place.minimum, if that is so high that no placement could restart for
+	// the new version. Otherwise it is 0.
+	BlockingMinimum int `json:"blocking_minimum,omitempty"`
 	// Ended is the number of placements that would end without a replacement. Total is the number
 	// of placements that the module has.
 	Ended int `json:"ended"`
@@ -230,7 +233,8 @@ func (i Impact) IsHarmful() bool {
 	givesUpData := i.AbandonsData || len(i.Data) > 0
 	risksLastCopy := e.LastCopy || e.CopiesUnchecked
 	harmsData := givesUpData || risksLastCopy
-	return removesWork || harmsData || e.Interrupted > 0
+	strainsBudget := e.Interrupted > 0 || i.BlockingMinimum > 0
+	return removesWork || harmsData || strainsBudget
 }
 
 // String describes the impact in one sentence.
@@ -271,6 +275,10 @@ func (i Impact) String() string {
 		phrases = append(phrases, "abandon the data of "+ListData(i.Data))
 	} else if i.AbandonsData {
 		phrases = append(phrases, "abandon the data there")
+	}
+	if i.BlockingMinimum > 0 {
+		phrases = append(phrases, fmt.Sprintf("stall in its rollout, because its minimum of %d lets no placement restart "+
+			"(lower place.minimum, add a node, or force the rollout with muster rollout resume %s --force)", i.BlockingMinimum, i.Module))
 	}
 
 	sentence := "module " + i.Module + " would " + strings.Join(phrases, " and ")

@@ -36,10 +36,10 @@ func ReviewChange(before, after Input) (review Review) {
 	return review
 }
 
-// addImpact lists a module if the change makes it match no node, abandons its data, or ends more than half
-// of its placements. A module that configures the host itself is listed if any of its placements ends. Harm
-// that an earlier change already caused is not reported again, but placements that are still due to end
-// because of it count toward the half.
+// addImpact lists a module if the change makes it match no node, abandons its data, ends more than half of
+// its placements, or gives it a version that its minimum blocks. A module that configures the host itself is
+// listed if any of its placements ends. Harm that an earlier change already caused is not reported again, but
+// placements that are still due to end because of it count toward the half.
 func (review *Review) addImpact(name string, old, next *outcome) {
 	was, is := cmp.Or(old.modules[name], new(moduleOutcome)), next.modules[name]
 	m := cmp.Or(was.desired, is.desired)
@@ -80,9 +80,60 @@ func (review *Review) addImpact(name string, old, next *outcome) {
 	impact.HostConfiguration = newlyEnded && m.RunsWhileDrained()
 	endsMost := newlyEnded && 2*impact.Ended > impact.Total
 	losesPlacements := endsMost || impact.HostConfiguration
-	if newlyUnmatched || impact.AbandonsData || losesPlacements {
+	if was.desired != nil && is.desired != nil && was.desired.Version != is.desired.Version {
+		impact.BlockingMinimum = next.blockingMinimum(is)
+	}
+	cannotRollOut := newlyUnmatched || impact.BlockingMinimum > 0
+	if cannotRollOut || impact.AbandonsData || losesPlacements {
 		review.Impacts = append(review.Impacts, impact)
 	}
+}
+
+// blockingMinimum returns the minimum of an each-node or each-disk module if the fleet has no placement to spare
+// above it, and a placement that is in service has to restart for the desired version. Otherwise it returns 0.
+// This is no Obstacle, because another node or a forced rollout gets past it. For other modules, the parser
+// refuses such a minimum.
+func (o *outcome) blockingMinimum(result *moduleOutcome) int {
+	m := result.desired
+	if m.Copies() > 0 || m.Place.Minimum == nil || m.Minimum() < len(result.staying) {
+		return 0
+	}
+	// The rollback of an unfinished rollout must not halt for this. It can still repair the failed placements.
+	if last := o.moduleRollouts[m.Name]; last != nil && !last.State.Ended() && last.From.Version == m.Version {
+		return 0
+	}
+	needsRestart := func(r placementRef) bool {
+		n, pl := o.resolve(r)
+		running := o.versionOf(pl)
+		return running != nil && !o.sameWorkload(running, m) && n.needsBudget(r.at)
+	}
+	if !slices.ContainsFunc(result.staying, needsRestart) || o.countSlots(m) > m.Minimum() {
+		return 0
+	}
+	return m.Minimum()
+}
+
+// countSlots counts the nodes, or the disks, on which an each-node or each-disk module belongs, now or once the
+// node is back in service.
+func (p *plan) countSlots(m *module.Module) (count int) {
+	for i := range p.nodes {
+		n := &p.nodes[i]
+		ineligible, deferred := n.eligibility(m)
+		isExcluded := ineligible != nil && !deferred
+		if isExcluded || !selectsNode(m, n.input) || p.unmetRequirement(n, m) != nil {
+			continue
+		}
+		if !m.Place.EachDisk {
+			count++
+			continue
+		}
+		for at := range n.input.Disks {
+			if d := &n.input.Disks[at]; n.diskUsable(d) && module.Selects(m.Place.WhereDisk, d.Labels) {
+				count++
+			}
+		}
+	}
+	return count
 }
 
 // anyVersionHoldsData reports whether m, or a version of it that is still placed, holds data.

@@ -105,3 +105,35 @@ func TestForcedRolloutNamesRemovals(t *testing.T) {
 		t.Errorf("got %+v, want 3 placements that end", got)
 	}
 }
+
+func TestReviewFindsABlockingMinimum(t *testing.T) {
+	const tight = "place: {each_node: true, where: {role: dns}, minimum: 2}"
+	for _, c := range []struct {
+		name, next string
+		want       int
+	}{
+		{"restart", fileModule("m", 2, tight, "/etc/m"), 2},
+		{"lower minimum", fileModule("m", 2, "place: {each_node: true, where: {role: dns}, minimum: 1}", "/etc/m"), 0},
+		{"another node", fileModule("m", 2, "place: {each_node: true, minimum: 2}", "/etc/m"), 0},
+		{"no restart", strings.Replace(fileModule("m", 1, tight+", rollout: {deadline: 1h}", "/etc/m"), "version: 1", "version: 2", 1), 0},
+		{"first version", fileModule("other", 1, tight, "/etc/other"), 0},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			f := newFleet(t)
+			for _, id := range []string{"a", "b", "c"} {
+				f.add(id, 0, "")
+			}
+			f.node("a").Labels, f.node("b").Labels = map[string]string{"role": "dns"}, map[string]string{"role": "dns"}
+			f.want(fileModule("m", 1, tight, "/etc/m"))
+			f.converge()
+			before, got := f.input(), 0
+			f.want(c.next)
+			for _, impact := range planner.ReviewChange(before, f.input()).Impacts {
+				got += impact.BlockingMinimum
+			}
+			if got != c.want {
+				t.Errorf("got the blocking minimum %d, want %d", got, c.want)
+			}
+		})
+	}
+}

@@ -40,3 +40,17 @@ resources:
 	f.Eventually("machine config show web1 --all", "/srv/web1/two")
 	f.Eventually("machine config show web3 --all", "/srv/web3/one")
 }
+
+func TestVersionThatItsMinimumBlocksNeedsConfirmation(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	version := func(minimum, port int) string {
+		const dns = "{module: dns, place: {each_node: true, minimum: %d}, health: {port: %d}, resources: [{service: {name: dns}}]}"
+		return f.WriteFile("dns.yaml", fmt.Sprintf(dns, minimum, port))
+	}
+	f.Succeed("module add " + version(2, 53) + clitest.Wait)
+	for _, command := range []string{"module add ", "apply -f "} {
+		f.Expect(cmdutil.ExitFailed, "", command+version(2, 54), "minimum of 2", "lower place.minimum", "nothing was changed")
+	}
+	f.Succeed("module add "+version(1, 54)+clitest.Wait, "version 2")
+}

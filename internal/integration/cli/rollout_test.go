@@ -115,7 +115,7 @@ func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 		return "module add " + f.WriteFile("dns.yaml", "module: dns\nplace: {each_node: true, minimum: 3}\n"+fields+"\nresources:\n- file: {path: /etc/dns, content: x}\n")
 	}
 	f.Succeed(dns("health: {port: 53}") + wait)
-	f.Expect(cmdutil.ExitFailed, "", dns("health: {port: 54}\nrollout: {deadline: 1s}")+wait, "version 2 has stalled: .*needs at least 3")
+	f.Expect(cmdutil.ExitFailed, "", dns("health: {port: 54}\nrollout: {deadline: 1s}")+" --yes"+wait, "version 2 has stalled: .*needs at least 3")
 	f.Succeed("status", "rollout of dns version 2: stalled")
 	const impact = `dns would have 3 of 3 placements interrupted at once, .*\(0 left available, minimum 3\)`
 	f.Succeed("rollout resume dns --force --reason test --dry-run", "would force the rollout of dns version 2", impact)
