@@ -2,6 +2,7 @@ package workloads_test
 
 import (
 	"context"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -23,18 +24,35 @@ func skipping(documents ...any) api.LinkPoll {
 	return api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true, Skipped: skipped}
 }
 
-// lastEntryOutsidePlanning returns the sequence number of the newest audit entry that is not about a blueprint
-// or a rollout. The planner writes those in the background, while it verifies a node's own resources.
-func lastEntryOutsidePlanning(p *Server) int64 {
+// secretOrDigest matches the planted secret, and what could be a digest in hexadecimal or base64. No part of a UUID
+// is that long.
+var secretOrDigest = regexp.MustCompile(regexp.QuoteMeta(PlantedSecret) + `|[0-9a-f]{13}|[A-Za-z0-9+/]{32}`)
+
+// checkOwnRolloutEntries waits until the planner is done with the only change of a node's own resources, and
+// checks the audit entries of that change.
+func checkOwnRolloutEntries(p *Server, node string) {
 	p.Helper()
-	for e, err := range api.Each(p.Context(), p.Admin.Audit, api.AuditFilter{NewestFirst: true}) {
+	testbed.WaitFor(p, "the change to be verified", func() bool {
+		return Must[api.NodeDeclaration](p)(p.Admin.Declaration(p.Context(), node)).Own.Rollout == ""
+	})
+	testbed.WaitFor(p, "the rollout to leave the blueprint", func() bool {
+		return len(Must[api.BlueprintDetail](p)(p.Admin.Blueprint(p.Context(), "target")).Blueprint.Rollouts) == 0
+	})
+	var actions []string
+	for e, err := range api.Each(p.Context(), p.Admin.Audit, api.AuditFilter{}) {
 		p.OK(err)
 		kind, _, _ := strings.Cut(e.Subject, "/")
-		if kind != "blueprint" && kind != "rollout" {
-			return e.Seq
+		if kind == "rollout" {
+			actions = append(actions, e.Action)
+		}
+		isOfChange := kind == "rollout" || kind == "blueprint" || e.Action == "declare"
+		if isOfChange && secretOrDigest.Match(e.Detail) {
+			p.Errorf("audit entry %s has the detail %s, want no secret and no digest", e.Action, e.Detail)
 		}
 	}
-	return 0
+	if want := []string{"rollout_started", "rollout_completed"}; !slices.Equal(actions, want) {
+		p.Errorf("the rollout has the audit entries %q, want %q", actions, want)
+	}
 }
 
 func TestStoredDigestsAreThoseOfWhatWasSent(t *testing.T) {
@@ -68,8 +86,10 @@ func TestStoredDigestsAreThoseOfWhatWasSent(t *testing.T) {
 			p.Errorf("another node lacks only %q", a.Missing)
 		}
 
+		checkOwnRolloutEntries(p, h.Node)
+
 		// Without a refresh, the machine still counts as seen when its agent starts.
-		head := lastEntryOutsidePlanning(p)
+		head := p.AuditHead()
 		p.Advance(time.Minute)
 		starting := all()
 		starting.Skipped.Starting = true
@@ -78,8 +98,8 @@ func TestStoredDigestsAreThoseOfWhatWasSent(t *testing.T) {
 		testbed.WaitFor(p, "the machine to be seen", func() bool {
 			return p.Clock().Sub(p.Registration(h.UUID).LastSeen) <= time.Second
 		})
-		if after := lastEntryOutsidePlanning(p); after != head {
-			p.Errorf("the audit log went from entry %d to %d", head, after)
+		if after := p.AuditHead(); after != head {
+			p.Errorf("the audit log went from %s to %s", head, after)
 		}
 
 		report.Lines[0].Reason = strings.Repeat("x", 5000)
