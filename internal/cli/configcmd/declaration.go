@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 
@@ -113,19 +114,20 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 				if err != nil && api.ImpactsOf(err) == nil {
 					return err
 				}
-				change.Impact.Include(api.ImpactsOf(err))
-				for _, impact := range api.ImpactsOf(err) {
-					a.Warn(a.Stderr, "%s", impact.String())
-				}
-				result := map[string]any{"node_id": n.ID, "generation": current.Generation, "changes": cmdutil.NonNil(changes), "impact": change.Impact}
+				change.Gated = api.ImpactsOf(err)
+				impact := a.PreviewChange(c.Context(), change).Impact
+				result := map[string]any{"node_id": n.ID, "generation": current.Generation, "changes": cmdutil.NonNil(changes), "impact": impact}
 				return a.PrintResult(result, func(w io.Writer) {
 					change.Details(w)
+					if len(impact.Modules)+len(impact.Unchecked) > 0 {
+						a.PrintImpact(a.Stderr, impact)
+					}
 					fmt.Fprintln(a.Stderr, "dry run: nothing was changed") // standard output holds only the diff
 				})
 			}
-			// For a single node that loses no resource and no data, the diff printed below is all the user needs to see.
-			asks := selected != nil || len(change.Impact.Nodes[0].Removed) > 0
-			if asks || api.ImpactsOf(cmdutil.ValidateRequest(c.Context(), change.Request)) != nil {
+			// For a single node that keeps its values, resources and data, the diff printed below is all the user needs to see.
+			showsImpact := selected != nil || len(change.Impact.Nodes[0].Removed) > 0 || !maps.Equal(was.Declaration.Values, d.Values)
+			if showsImpact || api.ImpactsOf(cmdutil.ValidateRequest(c.Context(), change.Request)) != nil {
 				if change.Agreed, err = a.Confirm(c, change); err != nil {
 					return err
 				}
@@ -160,7 +162,6 @@ func declarationImpact(n api.Node, changes []explain.DeclarationChange) (p api.I
 		switch {
 		case c.Ref == "": // a top-level setting, such as the values, has changed
 			i.Changed = append(i.Changed, resource.DeclarationRef)
-			p.Unchecked = []string{"which placements restart because of changed values"}
 		case c.Change == "added":
 			i.Added = append(i.Added, c.Ref)
 		case c.Change == "removed":

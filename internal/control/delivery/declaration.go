@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/planning"
@@ -16,6 +18,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/installcheck"
+	"muster.internal/internal/domain/planner"
 )
 
 func (op Operations) Declare(ctx context.Context, nodeID string, d resource.Declaration, confirm ...string) (api.NodeDeclaration, error) {
@@ -83,6 +86,10 @@ func (s *Service) SaveOwnDeclaration(
 		}
 		if err := checkOwn(t, m, prev, d); err != nil {
 			return err
+		}
+		// Let a dry run preview what new values do to the placements. An unreadable declaration counts as empty.
+		if old, _ := s.OpenOwnInEffect(prev); !maps.Equal(old.Values, d.Values) {
+			core.Assume(ctx, planner.WhatIf{Nodes: []string{nodeID}, Values: map[string]map[string]string{nodeID: d.Values}})
 		}
 		if err := planning.GuardValues(t, prev, d.Values, confirm, func() error { return t.PutOwnDeclaration(prev, d) }); err != nil {
 			return err

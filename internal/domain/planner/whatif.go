@@ -12,7 +12,7 @@ import (
 )
 
 // A WhatIf is a hypothetical change, for a dry run: an event or a label change on nodes or disks, a
-// new hostname or secret, a request for placements, or modules that are added and removed. The zero
+// new hostname, secret or values, a request for placements, or modules that are added and removed. The zero
 // value assumes no change.
 type WhatIf struct {
 	// Event is expunge, graceful_remove, quiesce, no_provision, resume, disable, factory_reset, delete
@@ -23,8 +23,9 @@ type WhatIf struct {
 	// which the control plane resolves before it asks the planner.
 	Nodes, Machines []string
 	Disks           []string
-	Labels          map[string]api.LabelChange // by the ID of each node or disk; cannot be combined with Event
-	Hostname        string                     // the new name of the only node in Nodes; cannot be combined with Event
+	Labels          map[string]api.LabelChange   // by the ID of each node or disk; cannot be combined with Event
+	Hostname        string                       // the new name of the only node in Nodes; cannot be combined with Event
+	Values          map[string]map[string]string // by the ID of a node in Nodes, all its new values; cannot be combined with Event
 	AddModules      []module.Module
 	RemoveModules   []string
 	Force           bool              // the event overrides the disruption budget
@@ -92,7 +93,7 @@ func Merge(all []WhatIf) (w WhatIf, err error) {
 			other.Hostname, other.Image, other.Provider, other.Secret, other.Release,
 		}
 		common = cmp.Or(common, otherKind)
-		if otherKind != (kind{}) && otherKind != common { // a change of only labels or modules combines with any kind
+		if otherKind != (kind{}) && otherKind != common { // a change of only labels, values or modules combines with any kind
 			return WhatIf{}, api.Invalid("requests", "do different things; make a dry run for each kind of change")
 		}
 		w.Nodes = append(w.Nodes, other.Nodes...)
@@ -109,6 +110,10 @@ func Merge(all []WhatIf) (w WhatIf, err error) {
 			w.Labels = map[string]api.LabelChange{}
 		}
 		maps.Copy(w.Labels, other.Labels)
+		if w.Values == nil && other.Values != nil {
+			w.Values = map[string]map[string]string{}
+		}
+		maps.Copy(w.Values, other.Values)
 	}
 	w.Event, w.Request = common.event, common.request
 	w.Force, w.ConfirmOff = common.force, common.confirmOff
@@ -179,11 +184,13 @@ func Assume(in *Input, w WhatIf) error {
 		return api.Invalid("hostname", "requires exactly one node, and cannot be combined with an event")
 	case w.Event != "" && w.Labels != nil:
 		return api.Invalid("labels", "cannot be combined with an event")
+	case w.Event != "" && w.Values != nil:
+		return api.Invalid("values", "cannot be combined with an event")
 	}
 	return in.assumeOnTargets(w)
 }
 
-// assumeOnTargets applies the event, labels or hostname of w to its nodes and disks. It modifies
+// assumeOnTargets applies the event, labels, values or hostname of w to its nodes and disks. It modifies
 // in.Nodes in place, so the caller must have copied that slice.
 func (in *Input) assumeOnTargets(w WhatIf) error {
 	nodes, disks := setOf(w.Nodes), setOf(w.Disks) // the targets that have not been found yet
@@ -310,6 +317,9 @@ func (in *Input) assumeNode(n *Node, w WhatIf) error {
 		n.Hostname = cmp.Or(w.Hostname, n.Hostname)
 		if change, isLabeled := w.Labels[n.ID]; isLabeled {
 			n.Labels = changedLabels(n.Labels, change)
+		}
+		if values, isSet := w.Values[n.ID]; isSet {
+			n.Values = values
 		}
 		return nil
 	}

@@ -72,3 +72,21 @@ func TestSecretCanBeFollowedAndUndone(t *testing.T) {
 	f.Succeed("rollout ls app", `back to the earlier secret key +completed +3/3`)
 	f.Eventually("status", "the change of secret key was rolled back: undone by")
 }
+
+func TestPreviewShowsWhatAValueRestarts(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	f.Succeed("module add " + f.WriteFile("app.yaml", `
+module: app
+place: {each_node: true}
+values: {mode: ok}
+resources:
+- file: {path: /etc/app, template: "{{ values.mode }}"}
+- service: {name: app, restart_on: ["file:/etc/app"]}
+`) + clitest.Wait)
+	file := f.WriteFile("own.yaml", "values: {mode: fast}")
+	f.Succeed("machine config set web1 --dry-run "+file, `RESTARTS.*\n +app +web1 `)
+	f.Succeed("machine config set web1 --dry-run -o json "+file, `"restarts": \[\s*"web1"\s*\]`)
+	f.Succeed("machine config set --selector registration=approved --dry-run "+file, `RESTARTS.*\n +app +web1, web2 `)
+	f.Succeed("machine config set web1 "+file+clitest.Wait, `RESTARTS.*\n +app +web1 `)
+}
