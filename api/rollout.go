@@ -274,6 +274,10 @@ type RolloutFilter struct {
 	// Inputs selects the rollouts that carry the current values of some inputs to placements, or have failed
 	// to. It lists their names with commas. A name that ends in a dot stands for all that begin with it. The
 	// rollouts come in one page, and one that the planner has yet to start has no ID.
+	//
+	// A placement that no rollout takes a label to is also listed, without an ID and with a Reason. Its state is
+	// RolloutHalted if it keeps the value of a deleted label. If it has yet to leave its node because of the label, the
+	// state is RolloutProgressing, or RolloutStalled while something prevents that.
 	Inputs string `query:"inputs" maxLength:"4096" doc:"Only rollouts of the current values of these inputs, such as secret_NAME,values."`
 	Nodes  string `query:"nodes" maxLength:"4096" doc:"With inputs, only rollouts that change a placement on the nodes with these IDs"`
 }

@@ -3,11 +3,13 @@ package rolloutcmd
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/internal/cli/cmdutil"
 )
 
@@ -16,7 +18,8 @@ const maxFilterNodes = 100
 
 // WaitForInputs returns the condition that the placements on the given nodes have the current values of the
 // named inputs, and are verified with them; see api.RolloutFilter.Inputs. Without nodes, all placements count.
-// The condition fails as WaitForModules does, and also if such a value was rolled back earlier.
+// The condition fails as WaitForModules does, and also if such a value was rolled back earlier, or if a placement
+// keeps the value of a deleted label. It waits for the placements that have to leave a node because of a label.
 func WaitForInputs(a *cmdutil.App, f api.Fleet, inputs []string, nodeIDs ...string) cmdutil.Condition {
 	filter := api.RolloutFilter{Inputs: strings.Join(inputs, ",")}
 	if len(nodeIDs) <= maxFilterNodes {
@@ -42,6 +45,8 @@ func WaitForInputs(a *cmdutil.App, f api.Fleet, inputs []string, nodeIDs ...stri
 // checkInputRollout returns what rollout r is waiting for, or "" if it has put its inputs into effect.
 func checkInputRollout(ctx context.Context, a *cmdutil.App, f api.Fleet, r api.Rollout) (pending string, err error) {
 	switch {
+	case r.ID == "" && r.Reason != "" && slices.ContainsFunc(r.Inputs, module.IsNodeVariable):
+		return checkUnappliedLabel(ctx, f, r)
 	case r.ID == "":
 		return checkPlanning(ctx, f, "the "+r.Title()+" to start")
 	case r.WithholdsInputs():
@@ -58,6 +63,18 @@ func checkInputRollout(ctx context.Context, a *cmdutil.App, f api.Fleet, r api.R
 	}
 	printEvidence(ctx, a, f, d)
 	return checkRollout(a, d)
+}
+
+// checkUnappliedLabel is checkInputRollout for an r that stands for a placement which no rollout takes a label to.
+func checkUnappliedLabel(ctx context.Context, f api.Fleet, r api.Rollout) (pending string, err error) {
+	pending, err = "the labels to take effect: "+r.Reason, errors.New(r.Reason)
+	switch r.State {
+	case api.RolloutHalted:
+		return "", cmdutil.WithHint(err, "set the label again, or give it a default in the templates of module "+r.Module)
+	case api.RolloutStalled:
+		return "", cmdutil.MayPass(pending, cmdutil.WithHint(err, "muster rollout plan"))
+	}
+	return checkPlanning(ctx, f, pending)
 }
 
 // checkPlanning returns pending, or an error if an operator has stopped the planner.

@@ -118,7 +118,7 @@ func RolloutsOfInputs(in Input, f api.RolloutFilter) (all []api.Rollout) {
 			return input == name || strings.HasSuffix(name, ".") && strings.HasPrefix(input, name)
 		})
 	}
-	next, _ := Plan(in)
+	next, report := Plan(in)
 	ids := map[string]bool{}
 	for i := range next.Nodes {
 		n := &next.Nodes[i]
@@ -143,7 +143,71 @@ func RolloutsOfInputs(in Input, f api.RolloutFilter) (all []api.Rollout) {
 		}
 		all = append(all, r)
 	}
+	p := loadPlan(&in, newInvalidDeclarations())
+	for i := range p.nodes {
+		n := &p.nodes[i]
+		isFilteredOut := len(nodes) > 0 && !nodes[n.planned.ID]
+		if isFilteredOut || n.input == nil || n.hasLeftFleet() {
+			continue
+		}
+		for at := range n.planned.Placements {
+			if r, found := p.unappliedLabel(n, &n.planned.Placements[at], isSelected, &report); found {
+				all = append(all, r)
+			}
+		}
+	}
 	return all
+}
+
+// unappliedLabel finds a change of a selected label that no rollout takes to placement pl on node n: pl has to
+// leave the node because of it, or keeps the label's last value. The result describes that as a rollout without
+// an ID; see api.RolloutFilter.Inputs. report is that of the next plan.
+func (p *plan) unappliedLabel(
+	n *node, pl *api.BlueprintPlacement, isSelected func(input string) bool, report *api.PlanReport,
+) (r api.Rollout, found bool) {
+	desired, inputs := p.moduleState(pl.Module).desired, p.inputsInUse(pl)
+	if desired == nil || inputs == nil {
+		return r, false
+	}
+	r = api.Rollout{Kind: api.RolloutInputs, Module: pl.Module}
+	for _, label := range sortedKeys(desired.Place.Where) {
+		if isSelected(module.LabelPrefix+label) && n.input.Labels[label] != desired.Place.Where[label] {
+			r.Inputs = []string{module.LabelPrefix + label}
+			r.State, r.Reason = n.describeLeaving(pl, report)
+			return r, true
+		}
+	}
+	for _, label := range inputs.requiredLabels {
+		if isSelected(module.LabelPrefix+label) && n.input.Labels[label] == "" && !pl.HasEnded() {
+			r.Inputs = []string{module.LabelPrefix + label}
+			r.State, r.Reason = api.RolloutHalted, deletedLabelKept.render([]any{pl.Name, n.title(), label})
+			return r, true
+		}
+	}
+	return r, false
+}
+
+// describeLeaving says what placement pl, which has to leave node n, is waiting for according to report. The state
+// is RolloutStalled if that may never happen without an operator.
+func (n *node) describeLeaving(pl *api.BlueprintPlacement, report *api.PlanReport) (state api.RolloutState, reason string) {
+	state, reason = api.RolloutProgressing, pl.Name+" has yet to leave "+n.title()
+	isRelevant := func(l api.PlanLine) bool {
+		isAboutModule := l.Module == pl.Module && l.Placement == "" && l.Node == ""
+		return isAboutModule || l.Placement == pl.ID
+	}
+	if i := slices.IndexFunc(report.Refused, isRelevant); i >= 0 {
+		return api.RolloutStalled, reason + ": " + report.Refused[i].Text
+	}
+	if !n.isReachable() || n.isConfigPaused() {
+		state = api.RolloutStalled
+	}
+	if i := slices.IndexFunc(report.Waits, isRelevant); i >= 0 {
+		reason += ": " + report.Waits[i].Text
+		if report.Waits[i].Attention != "" {
+			state = api.RolloutStalled
+		}
+	}
+	return state, reason
 }
 
 // describeCurrent returns the details of rollout r. It runs the planner to learn the next steps and

@@ -111,3 +111,30 @@ func TestIgnoredEmptyValueIsReported(t *testing.T) {
 		t.Errorf("got %+v", got[0])
 	}
 }
+
+func TestReplicaThatLosesItsLabelIsListedUntilItHasLeft(t *testing.T) {
+	f := newFleet(t)
+	for _, id := range []string{"a", "b"} {
+		f.add(id, 0, "")
+	}
+	f.node("a").Labels = map[string]string{"role": "web"}
+	f.want(fileModule("m", 1, "place: {replicas: 1, where: {role: web}}", "/etc/m"))
+	f.converge()
+	check := func(when string, want ...api.RolloutState) {
+		t.Helper()
+		var got []api.RolloutState
+		for _, r := range planner.RolloutsOfInputs(f.input(), api.RolloutFilter{Inputs: "node.labels.role", Nodes: "a"}) {
+			got = append(got, r.State)
+		}
+		if !reflect.DeepEqual(got, want) {
+			t.Errorf("%s: got the states %q, want %q", when, got, want)
+		}
+	}
+	check("before the change")
+	f.node("a").Labels = nil
+	check("without another node", api.RolloutStalled)
+	f.node("b").Labels = map[string]string{"role": "web"}
+	check("with another node", api.RolloutProgressing)
+	f.converge()
+	check("after the move")
+}

@@ -2,6 +2,7 @@ package cli_test
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"muster.internal/internal/cli/clitest"
@@ -89,4 +90,28 @@ resources:
 	f.Succeed("machine config set web1 --dry-run -o json "+file, `"restarts": \[\s*"web1"\s*\]`)
 	f.Succeed("machine config set --selector registration=approved --dry-run "+file, `RESTARTS.*\n +app +web1, web2 `)
 	f.Succeed("machine config set web1 "+file+clitest.Wait, `RESTARTS.*\n +app +web1 `)
+}
+
+func TestWaitFollowsADeletedLabel(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 3)
+	f.Succeed("machine label web1 web2 web3 role=web zone=a")
+	f.Succeed("module add " + f.WriteFile("app.yaml", `
+module: app
+place: {each_node: true, where: {role: web}, minimum: 2}
+on_drain: stop
+resources:
+- file: {path: /etc/app, template: "{{ node.labels.role }} {{ node.labels.zone }}"}
+- service: {name: app}
+`) + clitest.Wait)
+
+	f.Expect(cmdutil.ExitFailed, "", "machine label web1 zone-"+clitest.Wait, `app-\w+ on web1 .* keeps the last value of label zone`)
+	f.Succeed("machine label web1 zone=a"+clitest.Wait, "done")
+
+	f.Succeed("machine label web1 role-"+clitest.Wait, "done")
+	if shown := f.Succeed("machine config show web1 --all"); strings.Contains(shown, "/etc/app") {
+		t.Errorf("after the wait, web1 has the declaration:\n%s\nwant it without module app", shown)
+	}
+	// The minimum keeps the next placement from leaving.
+	f.Expect(cmdutil.ExitFailed, "", "machine label web2 role- --wait --timeout 3s", `timed out .*app-\w+ has yet to leave web2`)
 }
