@@ -107,6 +107,9 @@ use its ID.`,
 				}
 			}
 			d, err := f.Rollout(ctx, ref)
+			if a.Flags.Wait && waitErr == nil && api.IsCode(err, api.CodeNotFound) { // as happens to the rollout of a list
+				return a.PrintResultf(map[string]string{"rollout_id": ref}, "rollout %s has ended, and is no longer in the history", ref)
+			}
 			if err != nil {
 				return cmp.Or(waitErr, err)
 			}

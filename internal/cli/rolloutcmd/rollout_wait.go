@@ -82,22 +82,33 @@ func WaitForRollout(a *cmdutil.App, f api.Fleet, r *api.Rollout) cmdutil.Conditi
 
 // WaitForOwnResources returns the condition that a node's own resources are verified.
 func WaitForOwnResources(a *cmdutil.App, f api.Fleet, nodeID string) cmdutil.Condition {
-	var r api.Rollout // the first that is seen, so that the wait fails if a later change supersedes it
+	var first api.OwnDeclaration // the first that is seen, so that the wait fails if a later change supersedes it
 	return func(ctx context.Context) (string, error) {
+		if first.Rollout == "" {
+			d, err := f.Declaration(ctx, nodeID)
+			if err != nil {
+				return "", err
+			}
+			first = cmdutil.OrZero(d.Own)
+			if first.Rollout == "" {
+				return "", nil
+			}
+		}
+		pending, err := WaitForRollout(a, f, &api.Rollout{ID: first.Rollout})(ctx)
+		if !api.IsCode(err, api.CodeNotFound) {
+			return pending, err
+		}
+		// Either the change was replaced before the planner saw it, or it has been verified, and the
+		// rollouts of other nodes have pushed it out of the history.
 		d, err := f.Declaration(ctx, nodeID)
 		if err != nil {
 			return "", err
 		}
-		r.ID = cmp.Or(r.ID, cmdutil.OrZero(d.Own).Rollout)
-		if r.ID == "" {
+		if own := cmdutil.OrZero(d.Own); own.Rollout == "" && own.DeclaredAt.Equal(first.DeclaredAt) {
 			return "", nil
 		}
-		pending, err := WaitForRollout(a, f, &r)(ctx)
-		if api.IsCode(err, api.CodeNotFound) { // a change that is replaced before the planner sees it leaves no history
-			replaced := errors.New("the change of the node's own resources was superseded by a later change")
-			return "", cmdutil.WithHint(replaced, "muster machine config show "+nodeID)
-		}
-		return pending, err
+		replaced := errors.New("the change of the node's own resources was superseded by a later change")
+		return "", cmdutil.WithHint(replaced, "muster machine config show "+nodeID)
 	}
 }
 

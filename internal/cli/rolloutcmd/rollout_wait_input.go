@@ -58,7 +58,14 @@ func checkInputRollout(ctx context.Context, a *cmdutil.App, f api.Fleet, r api.R
 		return "", cmdutil.WithHint(err, "correct it, or try it again with muster rollout resume "+r.ID)
 	}
 	d, err := f.Rollout(ctx, r.ID)
-	if err != nil {
+	isGone := api.IsCode(err, api.CodeNotFound)
+	switch {
+	case isGone && r.Automatic && r.State.Ended(): // the history does not keep it
+		return "", nil
+	case isGone && r.Automatic, err == nil && d.State != r.State:
+		// It has changed since the caller read it. Another rollout may have the inputs now, which the next poll finds.
+		return "the " + r.Title(), nil
+	case err != nil:
 		return "", err
 	}
 	printEvidence(ctx, a, f, d)
@@ -111,12 +118,21 @@ func findVersionRollout(ctx context.Context, f api.Fleet, name string) (api.Roll
 // waitForInputRollback returns the condition that the placements have returned from the undone rollout of inputs.
 func waitForInputRollback(a *cmdutil.App, f api.Fleet, undone api.Rollout) cmdutil.Condition {
 	return func(ctx context.Context) (string, error) {
+		// The rollback takes over the placements of the undone rollout when it starts, so read that one first.
+		d, err := f.Rollout(ctx, undone.ID)
+		if err != nil {
+			return "", err
+		}
 		all, err := api.All(ctx, f.Rollouts, api.RolloutFilter{Module: undone.Module})
 		if err != nil {
 			return "", err
 		}
 		if i := slices.IndexFunc(all, func(r api.Rollout) bool { return r.RollbackOf == undone.ID }); i >= 0 {
 			return WaitForRollout(a, f, &all[i])(ctx)
+		}
+		if len(d.Placements) == 0 {
+			replaced := fmt.Errorf("the rollback of %s was superseded by a later change", api.DescribeInputs(undone.Inputs))
+			return "", cmdutil.WithHint(replaced, "muster rollout ls "+undone.Module)
 		}
 		return checkPlanning(ctx, f, "the rollback to start")
 	}
