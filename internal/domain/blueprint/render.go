@@ -249,7 +249,8 @@ func (r *Renderer) agreesWith(n *api.BlueprintNode, first *api.BlueprintPlacemen
 	filled, err := module.Fill(unfilled, func(name string) (string, bool) {
 		group, _, isList := module.SplitListName(name)
 		isRelative := group == module.Peers || group == module.Admitted // to the module that reads it
-		if isList && !isRelative || strings.HasPrefix(name, "node.") || module.IsNodeVariable(name) {
+		isOfNode := strings.HasPrefix(name, "node.") || module.IsNodeVariable(name)
+		if isOfNode || isList && !isRelative {
 			return r.templateValues(n, first)(name)
 		}
 		return r.templateValues(n, p)(name)

@@ -113,11 +113,15 @@ func (p *plan) neighborBatchWait(n *node, neighbors []int) string {
 // sharersOf returns the neighbors of pl, on node n, that also declare a resource in which pl uses the named input.
 func (p *plan) sharersOf(n *node, pl *api.BlueprintPlacement, name string) (all []*api.BlueprintPlacement) {
 	m := p.versionOf(pl)
+	if m == nil {
+		return nil
+	}
 	for i := range n.planned.Placements {
 		other := &n.planned.Placements[i]
 		_, hasInput := other.Input(name)
 		neighbor := p.versionOf(other)
-		if other.Module == pl.Module || !other.InDeclaration() || !hasInput || m == nil || neighbor == nil {
+		isNeighbor := other.Module != pl.Module && other.InDeclaration() && neighbor != nil
+		if !isNeighbor || !hasInput {
 			continue
 		}
 		if slices.Contains(p.neighborEffectOf(neighborKey{m, m, neighbor}).shared, name) {
