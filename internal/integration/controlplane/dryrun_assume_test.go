@@ -17,10 +17,9 @@ var assumeNothing = map[string]string{
 		AcknowledgeForeign ReplaceDisk CancelErasure RevokeEnrollmentToken RemoveProvider RemoveImage RemoveFirmwareMinimum RevokeKey
 		TransitionMachine RemoveSharedIdentity RemoveExpected RemoveOperator RemovePackages ConfirmBMC RemoveBMC SetQuorumPolicy RotateQuorum
 		AbortQuorumEpoch ResumeFromRecovery AcceptRollback ConfirmClock RemoveSecret RemoveWebhook FenceNode`,
-	"the machine has no node":                         "ApproveSetup EraseMachine",
-	"the replica moves only once it is replaced":      "SetKeyHolder",
-	"it is refused until its impact is confirmed":     "SetTarget ImportMachines",
-	"clients derive the impact from the declarations": "Declare",
+	"the machine has no node":                     "ApproveSetup EraseMachine",
+	"the replica moves only once it is replaced":  "SetKeyHolder",
+	"it is refused until its impact is confirmed": "SetTarget ImportMachines",
 }
 
 // An operation that disturbs workloads without core.Assume would have a preview which says that nothing stops.
