@@ -204,7 +204,9 @@ func (b *invariants) checkStop(p *process) (disruptive bool) {
 		return false
 	}
 	w.load.Disruptions++
-	b.checkMinimum(p, d.at)
+	if !p.isStranded() { // such a client serves nobody, and only a restart gives it a live address
+		b.checkMinimum(p, d.at)
+	}
 	w.checkClients(p, d.at)
 	p.checkReplacement(d.at)
 	b.outcomes.add(casualty{p: p, culprit: p.module, decidedAt: d.at, isStopped: true})

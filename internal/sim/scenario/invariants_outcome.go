@@ -199,6 +199,14 @@ func (p *process) checkNewLists(previous string) {
 	}
 }
 
+// isStranded reports whether p is a client that knows no serving replica of a module, although there is one.
+func (p *process) isStranded() bool {
+	w := p.m.w
+	return slices.ContainsFunc(p.backends(), func(name string) bool {
+		return len(w.servingProcessesOf(name)) > 0 && !w.hasLiveAddress(p.loaded, name)
+	})
+}
+
 // isForcedOut reports whether an operator has forced the machine's drain.
 func (m *machine) isForcedOut() bool { return m.drain != nil && m.drain.forced }
 
