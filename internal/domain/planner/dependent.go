@@ -27,10 +27,10 @@ func (p *plan) findDependents(n *node, indexes []int) (ids []string) {
 			}
 		}
 	}
-	for _, at := range affected[1:] {
-		// A dependent that an earlier attempt has broken was healthy before, and has to recover.
-		wasBroken := changed.Unverified != nil && slices.Contains(changed.Dependents, all[at].ID)
-		if wasBroken || n.isServing(at) {
+	for at := range all {
+		// The dependents of an earlier change that is not verified yet were healthy before it, and have to recover.
+		isWatched := changed.Unverified != nil && slices.Contains(changed.Dependents, all[at].ID)
+		if isWatched || slices.Contains(affected[1:], at) && n.isServing(at) {
 			ids = append(ids, all[at].ID)
 		}
 	}
