@@ -1,6 +1,7 @@
 package planner_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -409,4 +410,15 @@ func TestUnverifiedVersionDoesNotReplaceLostPlacements(t *testing.T) {
 	f.expectVersions("--21") // one is the next canary
 	f.converge()
 	f.expectRollout(api.RolloutCompleted)
+}
+
+func TestPlacementThatABlockedRemovalKeepsRunningCatchesUp(t *testing.T) {
+	const file = `{module: motd, version: %d, place: {each_node: true}, resources: [{file: {path: /etc/motd, template: %s}}]}`
+	f := threeNodeFleet(t, dbModule, fmt.Sprintf(file, 1, "old"))
+	f.node("n1").Policy = api.PolicyGracefulRemove // no other node has room for its replica of db
+	f.runFor(time.Minute)
+
+	f.want(fmt.Sprintf(file, 2, "new"))
+	f.runFor(5 * time.Minute)
+	f.expectFiles("/etc/motd", "new|new|new")
 }

@@ -336,9 +336,11 @@ func (p *plan) deferReason(mr *moduleRollout, n *node, pl *api.BlueprintPlacemen
 		return "its node's registration is not approved"
 	}
 	// On a node that is being removed, a placement that must be evacuated is still updated, because the
-	// update may repair a stalled evacuation. A replica is replaced instead.
+	// update may repair a stalled evacuation. A replica is replaced instead. The others catch up after the
+	// rollout, because the removal may keep them running for days.
 	isDrained := n.input.Policy == api.PolicyQuiesce && !p.runsWhileDrained(pl)
-	isRemoved := n.input.Policy == api.PolicyGracefulRemove && (!p.needsEvacuation(pl) || p.isReplica(pl))
+	isUpdatedAnyway := p.needsEvacuation(pl) || pl.Declared() && !mr.isRollingOut()
+	isRemoved := n.input.Policy == api.PolicyGracefulRemove && (!isUpdatedAnyway || p.isReplica(pl))
 	isStillReached := pl.Declared() && mr.reachesLeavers()
 	switch {
 	case (isDrained || isRemoved) && !isStillReached:
