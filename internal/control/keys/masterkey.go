@@ -85,6 +85,10 @@ func (op Operations) switchToNewKey(ctx context.Context) error {
 			"use musterd rotate-master-key")
 	}
 
+	if err := op.waitForRevocations(ctx); err != nil {
+		return err
+	}
+
 	// Distribute the new key through the database to the key file of every running replica.
 	others, _, err := op.replicas.LoadReplicas(ctx)
 	if err != nil {
@@ -123,6 +127,25 @@ func (op Operations) switchToNewKey(ctx context.Context) error {
 		return api.Problemf(api.CodeConflict, "a replica that started meanwhile lacks the new master key, so the old one stays in use; try again")
 	}
 	return err
+}
+
+// waitForRevocations gives the background task up to offerTimeout to revoke the database logins of the nodes
+// that have just left. A rotation usually follows a removal at once, and OfferMasterKey refuses it until then.
+func (s *Service) waitForRevocations(ctx context.Context) error {
+	isRevoking := func(h store.KeyHolder) bool { return h.State == api.HolderRevoking }
+	for deadline := time.Now().Add(offerTimeout); time.Now().Before(deadline); {
+		holders, err := s.KeyHolders(ctx)
+		if err != nil {
+			return err
+		}
+		if !slices.ContainsFunc(holders, isRevoking) {
+			return nil
+		}
+		if err := ctxtime.Sleep(ctx, task.Tick/4); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // waitUntilKeySaved waits until each of the replicas has saved the master key that it was offered.

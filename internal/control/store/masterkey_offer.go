@@ -52,7 +52,7 @@ func (s *Store) OfferMasterKey(ctx context.Context, now time.Time, by api.Caller
 			case h.State == api.HolderRevoking:
 				return api.Problemf(api.CodeConflict,
 					"cannot rotate the master key: the database login of node %s is not revoked yet; "+
-						"try again in a moment, or see the musterd log", name)
+						"the musterd log gives the cause", name)
 			case slices.ContainsFunc(replicas, func(r api.Replica) bool { return r.NodeID == h.NodeID || r.ID == h.ReplicaID }):
 				return api.Problemf(api.CodeConflict,
 					"cannot rotate the master key: the replica on node %s still reaches the database, with a login that muster cannot revoke; "+
