@@ -112,6 +112,20 @@ func TestOnlyAnAdminGivesOutTheMasterKey(t *testing.T) {
 	})
 }
 
+func TestRotationMayFollowARemovalAtOnce(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	p.AddBootImage()
+	ctx, h := p.Context(), newAgentOn(p, 1, "there")
+	_, err := p.Admin.SetKeyHolder(ctx, h.Node, true)
+	p.OK(err)
+	p.OK(expungeAgent(p, h, false))
+
+	if _, err := p.Admin.RotateMasterKey(ctx); err != nil {
+		t.Errorf("RotateMasterKey right after an expunge: %v, want success", err)
+	}
+}
+
 func TestExpungedReplicaLosesAccess(t *testing.T) {
 	t.Parallel()
 	admin, err := url.Parse(NewPostgresURL(t))
