@@ -104,7 +104,7 @@ func (p *plan) liveMembers(s stop, mod *moduleState) map[string]*api.BlueprintPl
 		if staysListed && n.isServing(r.at) {
 			serving[pl.ID] = pl
 		}
-		if staysListed && n.isVerified(r.at) {
+		if staysListed && mod.desired != nil && p.isReliable(mod, n, r.at) {
 			verified[pl.ID] = pl
 		}
 	}
@@ -210,17 +210,24 @@ func (p *plan) clientWait(l *leaver, r placementRef) (reason string, needsPerson
 	key := p.inputsInUse(pl).listKey(l.pl.Module)
 	isCurrent, hasLive := p.inspectList(l, r, key)
 	isPeer := pl.Module == l.pl.Module
+	client := pl.Name + " on " + n.title()
+	listIsComing := "waiting for " + client + " to get the new list of " + l.pl.Module
+	if !isPeer && n.isTakingList(r.at, key) {
+		return listIsComing, false
+	}
+	if hasLive && !isPeer && !p.confirmKnownMember(l, pl, key) {
+		return "waiting to confirm the health of " + l.pl.Module, false
+	}
 	isOnlyOther := len(l.live) == 1 && l.live[pl.ID] != nil
 	isServedPeer := isPeer && (hasLive || isOnlyOther)
 	canDoWithout := isServedPeer || l.staysListed && hasLive
 	if isCurrent || canDoWithout {
 		return "", false
 	}
-	client := pl.Name + " on " + n.title()
 	obstacle, command := p.listObstacle(n, pl, key)
 	switch {
 	case obstacle == "" && !n.input.Disconnected:
-		return "waiting for " + client + " to get the new list of " + l.pl.Module, false
+		return listIsComing, false
 	case hasLive:
 		return "", false
 	case !n.input.Disconnected:
@@ -231,6 +238,42 @@ func (p *plan) clientWait(l *leaver, r placementRef) (reason string, needsPerson
 	}
 	return fmt.Sprintf("%s knows no other live address of %s, and is disconnected; it is left behind after %v of silence",
 		client, l.pl.Module, reconnectTimeout), false
+}
+
+// isTakingList reports whether the node's placement at the given index has been given a new list with the given key,
+// and its agent is about to apply that. Until then, nothing is known about the list that the placement uses.
+func (n *node) isTakingList(at int, key string) bool {
+	pl := &n.planned.Placements[at]
+	if !n.isReachable() || n.isConfigPaused() || n.currentReport(at) != nil {
+		return false
+	}
+	wasGiven := func(c api.InputChange) bool { return c.Name == key && !c.AppliedAt.IsZero() }
+	return slices.ContainsFunc(pl.Changes, wasGiven) && !n.isStartReverted(pl)
+}
+
+// confirmKnownMember reports whether client pl can rely on its list with the given key while leaver l is down. If that
+// list is outdated, one of its live members must have just answered a probe, and confirmKnownMember requests that.
+// The probes for the module's minimum do not show it, because members that the client does not know can satisfy them.
+func (p *plan) confirmKnownMember(l *leaver, pl *api.BlueprintPlacement, key string) bool {
+	isPending := func(c api.InputChange) bool { return c.Name == key && !isInEffect(pl, c) }
+	if !slices.ContainsFunc(pl.Changes, isPending) {
+		return true
+	}
+	var unconfirmed []*node
+	for _, member := range p.membersOf(pl.Inputs[key]) {
+		if l.live[member.ID] == nil {
+			continue
+		}
+		n := p.findNode(member.Node)
+		if n.hasFreshProbe() {
+			return true
+		}
+		unconfirmed = append(unconfirmed, n)
+	}
+	for _, n := range unconfirmed[:min(len(unconfirmed), spareProbes)] {
+		p.requestProbe(n)
+	}
+	return false
 }
 
 // inspectList looks at the list, with the given key, that client r uses. isCurrent says that the client is known

@@ -234,3 +234,46 @@ func (f *fleet) refusesNothing() func() {
 		}
 	}
 }
+
+func TestRestartWaitsUntilAClientHasAppliedItsNewList(t *testing.T) {
+	f := listFleet(t, 3, "reload_on")
+	before := f.on("app", "n3").Since
+	f.want(dbReplicas(2, 2))
+	for f.plan(); f.on("app", "n3").Since == before; f.plan() {
+		f.now = f.now.Add(time.Second)
+		f.deploy()
+	}
+	f.hosts["n3"].dead = true // its agent is slow to apply the list
+	f.runFor(30 * time.Second)
+	since := f.on("db", "n1").Since
+	f.on("db", "n1").RestartRequested = true
+	f.runFor(time.Minute)
+	if f.on("db", "n1").Since != since {
+		t.Fatalf("db was restarted on n1 while n3 lists only %s", f.appliedFile("n3", "/etc/app"))
+	}
+
+	f.hosts["n3"].dead = false
+	f.runFor(time.Minute)
+	if f.on("db", "n1").Since == since {
+		t.Errorf("db was not restarted on n1:\n%s", f.lastReport())
+	}
+}
+
+func TestRestartConfirmsTheMembersOfAnOutdatedList(t *testing.T) {
+	f := listFleet(t, 5, "reload_on")
+	f.want(dbReplicas(2, 2))
+	f.converge()
+	f.add("n6", 0, "role=db")
+	f.node("n5").Paused = true // it will know only n1 and n2
+	f.want(strings.Replace(dbReplicas(3, 3), "replicas: 3", "replicas: 3, minimum: 1", 1))
+	f.runFor(3 * time.Minute)
+
+	f.hosts["n2"].dead, f.node("n2").Seen.Age = true, time.Minute // it has died, and has not been missed yet
+	since := f.on("db", "n1").Since
+	f.on("db", "n1").RestartRequested = true
+	f.runFor(30 * time.Second)
+	if f.on("db", "n1").Since != since {
+		t.Errorf("db was restarted on n1 while n5 lists only %s", f.appliedFile("n5", "/etc/app"))
+	}
+	f.expectReport("waiting to confirm the health of db")
+}
