@@ -98,7 +98,9 @@ func (o *outcomeInvariants) checkCasualties(w *simulation) {
 			if r.Forced && !r.ProgressAt.Before(c.decidedAt.Add(w.plane.ahead)) {
 				return true
 			}
-			awaitsRollback := i == 0 && r.State == api.RolloutRolledBack
+			// The module's other rollouts may be newer, so the position alone does not show that the rollback is due.
+			isRecent := i == 0 || w.now.Add(w.plane.ahead).Sub(r.ProgressAt) < settleTime
+			awaitsRollback := isRecent && r.State == api.RolloutRolledBack
 			isPending = isPending || !r.State.Ended() || awaitsRollback
 		}
 		if !isPending {
