@@ -102,13 +102,13 @@ func (p *plan) isJudged(mr *moduleRollout, n *node, pl *api.BlueprintPlacement) 
 }
 
 // isSpoiled reports whether pl can say nothing about a rollout of inputs, because it has failed with a version
-// whose rollout is halted.
+// whose rollout, or rollback, is halted.
 func (mr *moduleRollout) isSpoiled(pl *api.BlueprintPlacement) bool {
 	version := mr.mod.rollout
 	if mr.changesVersion() || version == nil || version.State != api.RolloutHalted {
 		return false
 	}
-	return pl.Unverified != nil && pl.Version == version.To.Version && pl.Version != version.From.Version
+	return pl.Unverified != nil && pl.Version != version.From.Version
 }
 
 // isDownAfterChange reports whether pl has yet to come up with a change that an operator has made.
