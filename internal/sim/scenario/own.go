@@ -121,7 +121,7 @@ func isFailedPull(l resource.Line) bool {
 func (m *machine) checkMissingIgnored(d *resource.Declaration, r resource.Report) {
 	for _, l := range r.Lines {
 		isFaulty := l.Outcome == resource.OutcomeFailed || l.Outcome == resource.OutcomeUnknown
-		if !isFaulty || !isMissingContainer(l.Ref) {
+		if !isFaulty || l.InProgress || !isMissingContainer(l.Ref) {
 			continue
 		}
 		if declared := findDeclared(d, l.Ref); declared == nil || declared.Stopped {
