@@ -95,9 +95,9 @@ func (p *plan) stops(s stop, r placementRef) bool {
 }
 
 // liveMembers returns, by ID, the placements of the module that go on serving after stop s. Those that are
-// not verified count only if none is, because one that has just been started may not answer its clients yet.
+// not yet reliable count only if none is, because one that has just been started may not answer its clients yet.
 func (p *plan) liveMembers(s stop, mod *moduleState) map[string]*api.BlueprintPlacement {
-	serving, verified := map[string]*api.BlueprintPlacement{}, map[string]*api.BlueprintPlacement{}
+	serving, reliable := map[string]*api.BlueprintPlacement{}, map[string]*api.BlueprintPlacement{}
 	for _, r := range mod.placements {
 		n, pl := p.resolve(r)
 		staysListed := pl.Declared() && pl.Unlisted == "" && !p.stops(s, r)
@@ -105,11 +105,11 @@ func (p *plan) liveMembers(s stop, mod *moduleState) map[string]*api.BlueprintPl
 			serving[pl.ID] = pl
 		}
 		if staysListed && mod.desired != nil && p.isReliable(mod, n, r.at) {
-			verified[pl.ID] = pl
+			reliable[pl.ID] = pl
 		}
 	}
-	if len(verified) > 0 {
-		return verified
+	if len(reliable) > 0 {
+		return reliable
 	}
 	return serving
 }
@@ -212,7 +212,7 @@ func (p *plan) clientWait(l *leaver, r placementRef) (reason string, needsPerson
 	isPeer := pl.Module == l.pl.Module
 	client := pl.Name + " on " + n.title()
 	listIsComing := "waiting for " + client + " to get the new list of " + l.pl.Module
-	if !isPeer && n.isTakingList(r.at, key) {
+	if !isPeer && p.isTakingList(n, r.at, key) {
 		return listIsComing, false
 	}
 	if hasLive && !isPeer && !p.confirmKnownMember(l, pl, key) {
@@ -242,12 +242,16 @@ func (p *plan) clientWait(l *leaver, r placementRef) (reason string, needsPerson
 
 // isTakingList reports whether the node's placement at the given index has been given a new list with the given key,
 // and its agent is about to apply that. Until then, nothing is known about the list that the placement uses.
-func (n *node) isTakingList(at int, key string) bool {
+// An agent that has missed the rollout's deadline is no longer waited for in this way.
+func (p *plan) isTakingList(n *node, at int, key string) bool {
 	pl := &n.planned.Placements[at]
 	if !n.isReachable() || n.isConfigPaused() || n.currentReport(at) != nil {
 		return false
 	}
-	wasGiven := func(c api.InputChange) bool { return c.Name == key && !c.AppliedAt.IsZero() }
+	deadline := p.versionOf(pl).Rollout.DeadlineTime()
+	wasGiven := func(c api.InputChange) bool {
+		return c.Name == key && !c.AppliedAt.IsZero() && !p.hasMissed(c.AppliedAt, deadline)
+	}
 	return slices.ContainsFunc(pl.Changes, wasGiven) && !n.isStartReverted(pl)
 }
 
@@ -308,7 +312,11 @@ func (p *plan) listObstacle(n *node, pl *api.BlueprintPlacement, key string) (ob
 		return "", ""
 	}
 	mr := p.moduleState(pl.Module).findRollout(pl.Changes[i].Rollout)
-	if mr == nil || isInEffect(pl, pl.Changes[i]) {
+	if mr == nil {
+		return "", ""
+	}
+	hasFailed := mr.isOnHold() && mr.rollout.FailedPlacement == pl.ID
+	if isInEffect(pl, pl.Changes[i]) && !hasFailed {
 		return "", ""
 	}
 	command = "rollout resume " + mr.rollout.ID

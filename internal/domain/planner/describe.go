@@ -286,7 +286,7 @@ func (p *plan) placementProgress(mr *moduleRollout, r placementRef) (progress ap
 	case mr.isVerifyingOther(pl):
 		return api.ProgressVerified, ""
 	case mr.isSpoiled(pl):
-		return api.ProgressDeferred, "it has the version whose rollout is halted"
+		return api.ProgressDeferred, "it has a version whose rollout or rollback is halted"
 	case pl.Unverified != nil:
 		if failure := p.verificationFailure(m, n, r.at); failure != "" {
 			return api.ProgressUnhealthy, failure

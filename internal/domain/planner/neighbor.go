@@ -51,7 +51,10 @@ func (p *plan) neighborEffectOf(key neighborKey) neighborEffect {
 		e.variables, e.secrets = key.next.NeighborInputs(key.neighbor)
 		variables, secrets := key.next.SharedInputs(key.neighbor)
 		for _, name := range variables {
-			e.shared = append(e.shared, blueprint.InputKey(name))
+			// Each module has its own peers, and admits other placements.
+			if input := blueprint.InputKey(name); input != module.Peers && input != module.Admitted {
+				e.shared = append(e.shared, input)
+			}
 		}
 		for _, name := range secrets {
 			e.shared = append(e.shared, resource.SecretPrefix+name)
@@ -62,8 +65,8 @@ func (p *plan) neighborEffectOf(key neighborKey) neighborEffect {
 }
 
 // withRestartedNeighbors returns the given index of a placement on node n, followed by those of the
-// neighbors that restart or reload when the placement gets the version, secrets and inputs of revised. They all need
-// room in their modules' disruption budgets, and are all verified afterward.
+// neighbors that restart or reload when the placement gets the version, secrets and inputs of revised. All are
+// verified afterward. If the change interrupts any of them, all need room in their modules' disruption budgets.
 func (p *plan) withRestartedNeighbors(n *node, at int, revised *api.BlueprintPlacement) []int {
 	pl, indexes := &n.planned.Placements[at], []int{at}
 	old, next := p.versionOf(pl), p.versionOf(revised)
@@ -157,9 +160,15 @@ func (p *plan) sharerWait(mr *moduleRollout, n *node, pl *api.BlueprintPlacement
 		}
 		for _, other := range p.sharersOf(n, pl, c.Name) {
 			isPending := func(o api.InputChange) bool { return o.Name == c.Name && !isInEffect(other, o) }
-			if slices.ContainsFunc(other.Changes, isPending) && p.isAppliedBefore(other.Module, pl.Module) {
-				return "it shares a resource with " + other.Module + ", which has to get the change first"
+			i := slices.IndexFunc(other.Changes, isPending)
+			if i < 0 || !p.isAppliedBefore(other.Module, pl.Module) {
+				continue
 			}
+			if first := other.Changes[i]; first.Undone {
+				return "it shares a resource with " + other.Module + ", which has rolled the change back; " +
+					"correct it, or try it again with muster rollout resume " + first.Rollout
+			}
+			return "it shares a resource with " + other.Module + ", which has to get the change first"
 		}
 	}
 	return ""

@@ -409,3 +409,21 @@ func TestRollbackRestoresAValueThatTheFailedVersionDropped(t *testing.T) {
 	f.expectRollout(api.RolloutCompleted)
 	f.expectFiles("/etc/app", "three|three|three")
 }
+
+func TestValueIsJudgedWhereAHaltedVersionWorks(t *testing.T) {
+	f := appFleet(t, 3, "", eachNode)
+	f.want(appModule(2, "old {{ values.mode }}", withValue))
+	f.converge()
+	f.want(appModule(3, "new {{ values.mode }}", withValue))
+	for f.on("app", "n2").Version != 3 {
+		f.runFor(5 * time.Second)
+	}
+	f.operate(lifecycle.HaltRollout, func(r api.Rollout) bool { return r.Module == "app" })
+	f.runFor(time.Minute)
+
+	f.setValue("bad", "n1")
+	f.runFor(12*time.Minute, f.crashesOn("app", "/etc/app", "bad"))
+	if got, want := f.appliedFile("n1", "/etc/app"), "new ok"; got != want {
+		t.Errorf("n1 has %q, want %q:\n%s", got, want, f.lastReport())
+	}
+}

@@ -108,7 +108,11 @@ func (mr *moduleRollout) isSpoiled(pl *api.BlueprintPlacement) bool {
 	if mr.changesVersion() || version == nil || version.State != api.RolloutHalted {
 		return false
 	}
-	return pl.Unverified != nil && pl.Version != version.From.Version
+	v := pl.Unverified
+	if v == nil || pl.Version == version.From.Version {
+		return false
+	}
+	return len(v.Rollouts) == 0 || slices.Contains(v.Rollouts, version.ID) // otherwise it had worked with its version
 }
 
 // isDownAfterChange reports whether pl has yet to come up with a change that an operator has made.

@@ -158,7 +158,7 @@ func (p *plan) updateWait(mr *moduleRollout, n *node, at int) (stopCause, string
 	switch {
 	case repairs || needsList:
 		return forRepair, ""
-	case disturbsNeighbor && n.currentReport(at) == nil: // a placement that has never been up could not fail the rollout
+	case disturbsNeighbor && n.currentReport(at) == nil && !n.isStartReverted(pl): // a placement that has never been up could not fail the rollout
 		return cause, "waiting for it to start"
 	case mr.updateSlots() <= 0:
 		return cause, mr.paceReason()
