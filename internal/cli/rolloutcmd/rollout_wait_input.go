@@ -21,34 +21,50 @@ const maxFilterNodes = 100
 // The condition fails as WaitForModules does, and also if such a value was rolled back earlier, or if a placement
 // keeps the value of a deleted label. It waits for the placements that have to leave a node because of a label.
 func WaitForInputs(a *cmdutil.App, f api.Fleet, inputs []string, nodeIDs ...string) cmdutil.Condition {
-	filter := api.RolloutFilter{Inputs: strings.Join(inputs, ",")}
-	if len(nodeIDs) <= maxFilterNodes {
-		filter.Nodes = strings.Join(nodeIDs, ",")
-	}
 	return func(ctx context.Context) (string, error) {
-		page, err := f.Rollouts(ctx, filter)
+		all, err := findInputRollouts(ctx, f, inputs, nodeIDs)
 		if err != nil {
 			return "", err
 		}
 		firstPending := ""
-		for _, r := range page.Items {
+		for _, r := range all {
 			pending, err := checkInputRollout(ctx, a, f, r)
 			if err != nil {
 				return "", err
 			}
 			firstPending = cmp.Or(firstPending, pending)
 		}
+		awaitsPlanner := slices.ContainsFunc(all, func(r api.Rollout) bool { return r.ID == "" })
+		if awaitsPlanner {
+			return checkPlanning(ctx, f, firstPending)
+		}
 		return firstPending, nil
 	}
+}
+
+// findInputRollouts returns the rollouts that take the named inputs to the given nodes, or to any if none is given.
+func findInputRollouts(ctx context.Context, f api.Fleet, inputs, nodeIDs []string) (all []api.Rollout, err error) {
+	groups := slices.Collect(slices.Chunk(nodeIDs, maxFilterNodes))
+	if len(groups) == 0 {
+		groups = [][]string{nil}
+	}
+	for _, group := range groups {
+		page, err := f.Rollouts(ctx, api.RolloutFilter{Inputs: strings.Join(inputs, ","), Nodes: strings.Join(group, ",")})
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, page.Items...)
+	}
+	return all, nil
 }
 
 // checkInputRollout returns what rollout r is waiting for, or "" if it has put its inputs into effect.
 func checkInputRollout(ctx context.Context, a *cmdutil.App, f api.Fleet, r api.Rollout) (pending string, err error) {
 	switch {
 	case r.ID == "" && r.Reason != "" && slices.ContainsFunc(r.Inputs, module.IsNodeVariable):
-		return checkUnappliedLabel(ctx, f, r)
+		return checkUnappliedLabel(r)
 	case r.ID == "":
-		return checkPlanning(ctx, f, "the "+r.Title()+" to start")
+		return "the " + r.Title() + " to start", nil
 	case r.WithholdsInputs():
 		undone, err := f.Rollout(ctx, r.RollbackOf)
 		if err == nil { // it may be so old that it was deleted
@@ -73,7 +89,7 @@ func checkInputRollout(ctx context.Context, a *cmdutil.App, f api.Fleet, r api.R
 }
 
 // checkUnappliedLabel is checkInputRollout for an r that stands for a placement which no rollout takes a label to.
-func checkUnappliedLabel(ctx context.Context, f api.Fleet, r api.Rollout) (pending string, err error) {
+func checkUnappliedLabel(r api.Rollout) (pending string, err error) {
 	pending, err = "the labels to take effect: "+r.Reason, errors.New(r.Reason)
 	switch r.State {
 	case api.RolloutHalted:
@@ -81,7 +97,7 @@ func checkUnappliedLabel(ctx context.Context, f api.Fleet, r api.Rollout) (pendi
 	case api.RolloutStalled:
 		return "", cmdutil.MayPass(pending, cmdutil.WithHint(err, "muster rollout plan"))
 	}
-	return checkPlanning(ctx, f, pending)
+	return pending, nil
 }
 
 // checkPlanning returns pending, or an error if an operator has stopped the planner.
@@ -120,7 +136,7 @@ func waitForInputRollback(a *cmdutil.App, f api.Fleet, undone api.Rollout) cmdut
 	return func(ctx context.Context) (string, error) {
 		// The rollback takes over the placements of the undone rollout when it starts, so read that one first.
 		d, err := f.Rollout(ctx, undone.ID)
-		if err != nil {
+		if err != nil && !api.IsCode(err, api.CodeNotFound) { // the history may not keep the rollout of a list
 			return "", err
 		}
 		all, err := api.All(ctx, f.Rollouts, api.RolloutFilter{Module: undone.Module})
