@@ -1,10 +1,12 @@
 package strictjson
 
 import (
+	"bytes"
 	"cmp"
 	"encoding"
 	"encoding/json"
 	"errors"
+	"math"
 	"reflect"
 	"slices"
 	"strconv"
@@ -77,14 +79,7 @@ func (r *Reader) decode(v reflect.Value) {
 	case next == '{' && kind == reflect.Map && v.Type().Key().Kind() == reflect.String:
 		r.decodeMap(v)
 	case next == '[' && kind == reflect.Slice:
-		if v.Len() > 0 || v.IsNil() { // an empty slice is reused, in case the caller has reserved capacity
-			v.Set(reflect.MakeSlice(v.Type(), 0, 0))
-		}
-		r.elements(func() {
-			v.Grow(1)
-			v.SetLen(v.Len() + 1)
-			r.decode(v.Index(v.Len() - 1))
-		})
+		r.decodeSlice(v)
 	default:
 		r.decodeWhole(v)
 	}
@@ -124,6 +119,43 @@ func (r *Reader) decodeStruct(v reflect.Value) {
 	for _, name := range empty {
 		noter.NoteEmpty(name)
 	}
+}
+
+// longList is the length at which decodeSlice counts the elements of a list, to allocate the slice once.
+// Growing a long slice step by step would allocate five times its size.
+const longList = 256
+
+func (r *Reader) decodeSlice(v reflect.Value) {
+	start := r.Offset()
+	v.Set(reflect.MakeSlice(v.Type(), 0, 0))
+	r.elements(func() {
+		room := 1
+		if v.Len() == longList {
+			room = max(room, r.countElements(start)-longList)
+		}
+		v.Grow(room)
+		v.SetLen(v.Len() + 1)
+		r.decode(v.Index(v.Len() - 1))
+	})
+}
+
+// countElements returns the length of the list that follows the given offset. It counts no further than
+// the limits and the syntax allow the Reader to go.
+func (r *Reader) countElements(offset int) int {
+	text := r.text
+	if r.maxOffset > 0 {
+		text = text[:min(len(text), r.maxOffset)]
+	}
+	in := newTokenizer(bytes.TrimLeft(text[min(offset, len(text)):], space+",:"))
+	if _, err := in.ReadToken(); err != nil { // the opening bracket
+		return 0
+	}
+	limit := cmp.Or(r.options.MaxValues, math.MaxInt)
+	count := 0
+	for count < limit && in.SkipValue() == nil {
+		count++
+	}
+	return count
 }
 
 func (r *Reader) decodeMap(v reflect.Value) {

@@ -58,9 +58,13 @@ const maxFlaws = 100
 
 // NewReader returns a Reader of text. The Reader neither copies nor changes text.
 func NewReader(text []byte, o Options) *Reader {
-	// The Reader finds repeated names and invalid UTF-8 itself, so that it can continue after them.
-	in := jsontext.NewDecoder(bytes.NewBuffer(text), jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
-	return &Reader{options: o, text: text, in: in, line: 1}
+	return &Reader{options: o, text: text, in: newTokenizer(text), line: 1}
+}
+
+// newTokenizer accepts repeated names and invalid UTF-8. The Reader finds those itself, so that it can
+// continue after them.
+func newTokenizer(text []byte) *jsontext.Decoder {
+	return jsontext.NewDecoder(bytes.NewBuffer(text), jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 }
 
 // Peek returns the first byte of the next value: '{', '[', '"', '0' for any number, 't', 'f' or 'n'.

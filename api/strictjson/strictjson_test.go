@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"reflect"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -173,4 +174,36 @@ func FuzzAgreesWithStandardLibrary(f *testing.F) {
 			t.Fatalf("%q: got %#v, want %#v", text, got, want)
 		}
 	})
+}
+
+func TestLongListIsAllocatedOnce(t *testing.T) {
+	type element [1000]byte
+	type document struct{ List []struct{ Padding element } }
+	const length = 20_000
+	text := []byte(`{"List": [` + strings.Repeat("{},", length-1) + `{}]}`)
+	tests := []struct {
+		name       string
+		options    Options
+		wantLength int // at most; a limit stops the reader early
+	}{
+		{"no limit", Options{}, length},
+		{"limit on values", Options{MaxValues: 2000}, 2000},
+		{"limit on bytes", Options{MaxBytes: 6000}, 2000},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			var got document
+			var before, after runtime.MemStats
+			runtime.ReadMemStats(&before)
+			err := test.options.Unmarshal(text, &got)
+			runtime.ReadMemStats(&after)
+			if wantError := test.wantLength < length; (err != nil) != wantError {
+				t.Fatalf("Unmarshal returned the error %v; want an error: %t", err, wantError)
+			}
+			allocated, limit := after.TotalAlloc-before.TotalAlloc, uint64(2*test.wantLength*len(element{}))
+			if allocated > limit {
+				t.Errorf("Unmarshal allocated %d bytes for %d elements; want at most %d", allocated, len(got.List), limit)
+			}
+		})
+	}
 }

@@ -1,14 +1,12 @@
 package httpapi
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
 	"strings"
 
 	"muster.internal/api"
-	"muster.internal/api/resource"
 	"muster.internal/api/strictjson"
 	"muster.internal/internal/control/ratelimit"
 	"muster.internal/internal/domain/inventory"
@@ -70,12 +68,6 @@ func unmarshalStrict(data []byte, v any) (err error) {
 		data = inventory.EscapeControls(data)
 	case *ownedRequest:
 		return v.decode(data)
-	case *resource.Report:
-		if len(data) > ratelimit.HugeBody {
-			// Allocate the list at once, because growing it step by step would allocate five times its
-			// size. Every line has the field "ref", so counting that name estimates the length.
-			v.Lines = make([]resource.Line, 0, min(bytes.Count(data, []byte(`"ref"`)), ratelimit.MaxValues))
-		}
 	}
 	return describeDecodeError(strictjson.Options{IgnoreUnknown: true, Unchecked: sysinfoField}.Unmarshal(data, v))
 }
