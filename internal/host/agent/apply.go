@@ -314,6 +314,9 @@ func (a *applier) applyAndVerify(r *resource.Resource, ref resource.Ref) (resour
 		return line, err
 	}
 	a.revokeGroupsAnyway(r, &line)
+	if err := a.addKeysAnyway(r, &line); err != nil {
+		return line, err
+	}
 	if isApplyFailure(line) {
 		a.failures[ref] = line.Outcome
 		diskFailed := r.Disk != nil && line.Outcome == resource.OutcomeFailed

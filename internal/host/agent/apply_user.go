@@ -156,9 +156,8 @@ func (a *applier) clearFormerHome(o resource.Owned, before resource.State) error
 
 // revokeKeysAnyway removes the undeclared SSH keys of a user whose apply or removal failed or was
 // skipped, and says so in the given report line. An unrelated failure, such as a missing group or an
-// open session, must not keep a revoked key working. It adds no key, because the user's restrictions
-// may be the part that failed. r is nil if the resource is no longer declared. The only error that it
-// returns is a failure to update the ledger.
+// open session, must not keep a revoked key working. r is nil if the resource is no longer declared.
+// The only error that it returns is a failure to update the ledger.
 func (a *applier) revokeKeysAnyway(r *resource.Resource, line *resource.Line) error {
 	restorer, ok := a.machine.(KeyRestorer)
 	if !ok || !isFailedOrUnknown(line.Outcome) || a.DryRun {
@@ -192,6 +191,42 @@ func (a *applier) revokeKeysAnyway(r *resource.Resource, line *resource.Line) er
 		return nil
 	}
 	line.AddReason("its undeclared SSH keys were removed all the same")
+	return a.recordKeys(o)
+}
+
+// addKeysAnyway writes the declared SSH keys of an existing user whose apply has failed. Otherwise a
+// user whose key is being replaced would be left with neither key. A skipped user gets no key, because
+// the resource that it waits for may be what restricts its logins.
+func (a *applier) addKeysAnyway(r *resource.Resource, line *resource.Line) error {
+	if r.User == nil || line.Outcome != resource.OutcomeFailed || a.DryRun {
+		return nil
+	}
+	o, _ := a.ledger.Get(line.Ref)
+	_, managesKeys := o.Applied[resource.FieldSSHKeys]
+	if !managesKeys || !isManaged(o) || o.Pending {
+		return nil
+	}
+	lacksBackup := o.Origin == resource.OriginAdopted && o.Original == "" && !o.OriginalLost
+	if lacksBackup || a.awaitsResolution(r, o) || len(r.User.SSHKeys) == 0 {
+		return nil
+	}
+	keys := resource.User{Name: r.User.Name, SSHKeys: r.User.SSHKeys}
+	current, _ := a.machine.Read(o.Ref) // the line already says if that fails
+	if current == nil || current[resource.FieldSSHKeys] == keys.State()[resource.FieldSSHKeys] {
+		return nil
+	}
+	if err := a.machine.Update(&resource.Resource{User: &keys}, "", current); err != nil {
+		if !strings.Contains(line.Reason, err.Error()) { // writing the keys may be what has failed before
+			line.AddReason("its new SSH keys may not work: " + err.Error())
+		}
+		return nil
+	}
+	line.AddReason("its declared SSH keys were added")
+	return a.recordKeys(o)
+}
+
+// recordKeys notes in the ledger entry o that the user's present SSH keys are the agent's work.
+func (a *applier) recordKeys(o resource.Owned) error {
 	// If the read fails, the ledger keeps the old keys, and the next apply merely reports drift.
 	after, _ := a.machine.Read(o.Ref)
 	o.Applied = maps.Clone(o.Applied)

@@ -40,7 +40,7 @@ func TestAccountsInside(t *testing.T) {
 	}{
 		{"created", testCreatedUser}, {"adopted", testAdoptedUser}, {"new root", testAccountsInNewRoot},
 		{"groups", testGroups}, {"visible at once", testAccountsAreVisibleAtOnce}, {"refused", testRefusedAccounts},
-		{"moved home", testMovedHome}, {"failing user", testFailingUserLosesKeys},
+		{"moved home", testMovedHome}, {"failing user", testFailingUserGetsKeys},
 	} {
 		t.Run(c.name, func(t *testing.T) { c.run(newTestHost(t)) })
 	}
@@ -229,13 +229,14 @@ func testMovedHome(h *testHost) {
 	h.expectLogins("ned", "")
 }
 
-func testFailingUserLosesKeys(h *testHost) {
+func testFailingUserGetsKeys(h *testHost) {
 	olga := func(fields, first, second string) string {
 		return fmt.Sprintf(`{user: {name: olga, ssh_keys: [%s, %s]%s}}`, publicKey(first), publicKey(second), fields)
 	}
-	h.Apply(olga("", "one", "old"), "changed created")
-	h.Apply(olga(", groups: [missing]", "one", "two"), "keys were removed all the same")
-	h.expectLogins("olga", "one")
-	h.Apply(olga("", "one", "two"), "changed updated")
+	h.Apply(olga(", groups: [adm, sudo]", "one", "old"), "changed created")
+	h.Apply(olga(", groups: [adm, missing]", "one", "two"), "its declared SSH keys were added")
+	h.expectLogins("olga", "one two")
+	h.expectOutput("id -Gn olga", "olga adm")
+	h.Apply(olga(", groups: [adm, games]", "one", "two"), "changed updated")
 	h.expectLogins("olga", "one two")
 }
