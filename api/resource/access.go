@@ -95,6 +95,15 @@ func KeyIdentity(line string) string {
 	return Hash(strings.Join(words, " "))
 }
 
+// KeyIdentities returns the KeyIdentity of a line of authorized_keys, followed by that of its key without options.
+func KeyIdentities(line string) []string {
+	words := strings.Fields(line)
+	if i := indexOfSSHKey(words); i >= 0 {
+		words = words[i-1:]
+	}
+	return []string{KeyIdentity(line), KeyIdentity(strings.Join(words, " "))}
+}
+
 // WithoutRevoked returns a copy of d without the revoked accounts, SSH keys and group memberships,
 // and lists what it withheld. A revoked account that other resources may need stays, but loses its
 // revoked keys and groups. If nothing is withheld, the result is d itself.

@@ -86,6 +86,9 @@ type Declaration struct {
 	// IsPatching means that package updates are being installed, so that an apply only stops workloads
 	// and revokes access. The agent fills this field in, and it is neither sent nor saved.
 	IsPatching bool `json:"-"`
+	// Revoked lists the access that this and earlier declarations have taken away. The agent fills this
+	// field in, and it is neither sent nor saved.
+	Revoked []Revocation `json:"-"`
 	// Pause is set while the node's configuration is paused. The agent fills this field in, and it is
 	// neither sent nor saved.
 	Pause *Pause `json:"-"`
@@ -99,8 +102,6 @@ type Declaration struct {
 type Pause struct {
 	// AfterBoot is set if this is the first apply since the machine rebooted.
 	AfterBoot bool
-	// Revocations lists the access that declarations have taken away.
-	Revocations []Revocation
 	// Departed lists the undeclared resources whose placement has left the node, or is leaving it.
 	Departed []Ref
 }

@@ -154,7 +154,7 @@ func (a *applier) revokeAccess(r *resource.Resource, o resource.Owned, current r
 	keysChanged := o.Applied[resource.FieldSSHKeys] != r.User.State()[resource.FieldSSHKeys]
 	appliedGroups, groups := splitGroups(o.Applied), splitGroups(current)
 	keyChange, groupChange := resource.User{Name: name}, resource.User{Name: name}
-	for _, revoked := range a.Declaration.Pause.Revocations {
+	for _, revoked := range a.Declaration.Revoked {
 		if revoked.User != name || slices.Contains(r.Access(revoked.Module), revoked.Access) {
 			continue
 		}
@@ -198,7 +198,7 @@ func (a *applier) withoutPaused(undeclared []resource.Owned) (release []resource
 		return undeclared
 	}
 	for _, o := range undeclared {
-		isRevoked := slices.ContainsFunc(pause.Revocations, func(r resource.Revocation) bool {
+		isRevoked := slices.ContainsFunc(a.Declaration.Revoked, func(r resource.Revocation) bool {
 			return r.Key == "" && r.Group == "" && o.Ref == resource.NewRef(resource.KindUser, r.User)
 		})
 		leavesNode := o.Exclusive || slices.Contains(pause.Departed, o.Ref)

@@ -71,7 +71,8 @@ func TestPauseRevokesAccessAndKeepsEdits(t *testing.T) {
 	m.resources["user:ops"][resource.FieldGroups] = "adm,docker,sudo"
 
 	d := parseDeclaration(t, fmt.Sprintf(text, "adm, video", testKey, "/bin/zsh", ""))
-	d.Pause = &resource.Pause{Revocations: PersistedState{Declaration: parseDeclaration(t, before)}.revocationsAfter(d)}
+	d = PersistedState{Declaration: d, Revocations: PersistedState{Declaration: parseDeclaration(t, before)}.revocationsAfter(d)}.ToApply("")
+	d.Pause = &resource.Pause{}
 	r, err := Apply(Work{Declaration: d}, keyedMachine{m, &keys}, l)
 	if err != nil {
 		t.Fatal(err)

@@ -19,13 +19,14 @@ const reasonMayBeReplaced = "not started: it must not run twice, and the control
 	"that it still belongs on this machine; to start it anyway: muster-host reconcile --allow-second-copy"
 
 // ToApply returns the saved declaration, or nil if there is none. The argument boot is the kernel's
-// current boot ID. Unless the machine is expunged, the result is a copy whose MayStart is filled in. That
-// lists all exclusive placements if the control plane has accepted the node's credential during this boot.
+// current boot ID. Unless the machine is expunged, the result is a copy with Revoked and MayStart filled in.
+// MayStart lists all exclusive placements if the control plane has accepted the node's credential during this boot.
 func (h PersistedState) ToApply(boot string) *resource.Declaration {
 	if h.Declaration == nil || h.CutOff != "" {
 		return h.Declaration
 	}
 	d := *h.Declaration
+	d.Revoked = h.Revocations
 	d.MayStart = d.Unasked
 	if boot != "" && h.MemberBoot == boot {
 		d.MayStart = d.Exclusive

@@ -146,7 +146,7 @@ func (n *node) withPause(d *resource.Declaration) *resource.Declaration {
 		return d
 	}
 	d = new(*d)
-	d.Pause = &resource.Pause{AfterBoot: h.Paused.Boot != n.Clock.Moment().Boot, Revocations: h.Revocations, Departed: h.Departed}
+	d.Pause = &resource.Pause{AfterBoot: h.Paused.Boot != n.Clock.Moment().Boot, Departed: h.Departed}
 	return d
 }
 

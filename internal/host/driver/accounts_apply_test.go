@@ -40,7 +40,7 @@ func TestAccountsInside(t *testing.T) {
 	}{
 		{"created", testCreatedUser}, {"adopted", testAdoptedUser}, {"new root", testAccountsInNewRoot},
 		{"groups", testGroups}, {"visible at once", testAccountsAreVisibleAtOnce}, {"refused", testRefusedAccounts},
-		{"moved home", testMovedHome}, {"failing user", testFailingUserGetsKeys},
+		{"moved home", testMovedHome}, {"failing user", testFailingUserGetsKeys}, {"second file of keys", testRevokedKeyInSecondFile},
 	} {
 		t.Run(c.name, func(t *testing.T) { c.run(newTestHost(t)) })
 	}
@@ -239,4 +239,16 @@ func testFailingUserGetsKeys(h *testHost) {
 	h.expectOutput("id -Gn olga", "olga adm")
 	h.Apply(olga(", groups: [adm, games]", "one", "two"), "changed updated")
 	h.expectLogins("olga", "one two")
+}
+
+func testRevokedKeyInSecondFile(h *testHost) {
+	pia := func(key string) string { return `{user: {name: pia, ssh_keys: [` + publicKey(key) + `]}}` }
+	h.Apply(pia("old"), "changed created")
+	hosttest.Sh(h.T, "cd /home/pia/.ssh; cat /root/two.pub /root/old.pub >authorized_keys2; chown pia authorized_keys2")
+	h.Revoked = []resource.Revocation{{Access: resource.Access{User: "pia", Key: resource.KeyIdentity(publicKey("old"))}}}
+	h.Apply(pia("one"), "failed updated: a revoked SSH key still works, because sshd also reads /home/pia/.ssh/authorized_keys2; remove line 2")
+	h.expectLogins("pia", "one two old")
+	hosttest.Sh(h.T, "sed -i 2d /home/pia/.ssh/authorized_keys2")
+	h.Apply(pia("one"), "ok")
+	h.expectLogins("pia", "one two")
 }

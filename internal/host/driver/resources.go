@@ -291,8 +291,8 @@ func (m *Resources) Verify(r *resource.Resource) error {
 	switch {
 	case r.Disk != nil:
 		return m.disks.CheckWritable(r.Disk.Path)
-	case r.User != nil && r.User.SSHKeys != nil:
-		return m.accounts.CheckKeysFile(r.User)
+	case r.User != nil && !r.Absent:
+		return m.accounts.CheckKeysFiles(r.User)
 	case r.Container != nil && !r.Stopped:
 		return m.containers.PrepareShutdown()
 	}

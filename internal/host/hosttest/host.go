@@ -16,6 +16,7 @@ import (
 type Host struct {
 	*testing.T
 	dir       *state.Dir
+	Revoked   []resource.Revocation // the access that earlier declarations have taken away
 	Ledger    *state.Ledger
 	resources func(originals string) (agent.Resources, error)
 	Root      string // identifies the root file system; passed on as agent.Work.Root
@@ -46,6 +47,7 @@ func (h *Host) Apply(resources string, want ...string) {
 	if err != nil {
 		h.Fatal(err)
 	}
+	d.Revoked = h.Revoked
 	drivers, err := h.resources(h.dir.Originals())
 	if err != nil {
 		h.Fatal(err)

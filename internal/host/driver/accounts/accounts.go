@@ -19,9 +19,10 @@ type Driver struct {
 	Remarks tool.Remarks // by user
 
 	users, groups *passwd.Cache
-	originals     string              // the directory for backups of SSH keys
-	declared      []resource.Resource // the resources being applied, which Expect sets
-	sshdDir       string              // the directory of sshd's configuration
+	originals     string                // the directory for backups of SSH keys
+	declared      []resource.Resource   // the resources being applied, which Expect sets
+	revoked       []resource.Revocation // the access that declarations have taken away, which Expect sets
+	sshdDir       string                // the directory of sshd's configuration
 }
 
 // New returns a driver. The argument originals names the directory for backups of SSH keys.
@@ -30,7 +31,9 @@ func New(originals string, users, groups *passwd.Cache) *Driver {
 }
 
 // Expect sets the declaration that is about to be applied.
-func (d *Driver) Expect(declaration *resource.Declaration) { d.declared = declaration.Resources }
+func (d *Driver) Expect(declaration *resource.Declaration) {
+	d.declared, d.revoked = declaration.Resources, declaration.Revoked
+}
 
 // accountToolTimeout allows for usermod, which visits every file in a home directory
 // when the user's ID changes.

@@ -2,7 +2,10 @@ package accounts
 
 import (
 	"os"
+	"strings"
 	"testing"
+
+	"muster.internal/api/resource"
 )
 
 func TestKeysThatSSHDDoesNotRead(t *testing.T) {
@@ -20,7 +23,8 @@ func TestKeysThatSSHDDoesNotRead(t *testing.T) {
 		{".ssh/authorized_keys2", false, false},
 		{"%h/%u.keys", false, true},
 	} {
-		if err := u.checkKeysSetting("port 22\nauthorizedkeysfile "+c.setting+"\n", c.hasKeys); (err != nil) != c.fails {
+		files := u.keysFiles("port 22\nauthorizedkeysfile " + c.setting + "\n")
+		if err := u.checkKeysAreRead(files, c.hasKeys); (err != nil) != c.fails {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
@@ -39,5 +43,47 @@ func TestSSHDIsAskedOnlyIfKeysMayHaveMoved(t *testing.T) {
 		if got := d.mayMoveKeys(); got != want {
 			t.Errorf("%q: got %t", config, got)
 		}
+	}
+}
+
+func TestRevokedKeyInAnotherFile(t *testing.T) {
+	const (
+		key   = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f"
+		other = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4g"
+	)
+	for name, c := range map[string]struct{ managed, second, linkTo, wantError string }{
+		"with another comment":            {second: other + "\n" + key + " old@laptop", wantError: "remove line 2"},
+		"with options":                    {second: "no-pty " + key, wantError: "remove line 1"},
+		"granted only with options":       {managed: "no-pty " + key, second: key, wantError: "remove line 1"},
+		"with the options of its grant":   {managed: "no-pty " + key, second: "no-pty " + key},
+		"granted again":                   {managed: key, second: key},
+		"commented out":                   {second: "# " + key},
+		"a key that was never declared":   {second: other},
+		"a link to the managed file":      {managed: other, linkTo: keysName},
+		"a link that the agent must skip": {linkTo: "/etc/passwd", wantError: "cannot check"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			u := &localUser{name: "alice", home: t.TempDir(), uid: os.Getuid(), gid: os.Getgid()}
+			if err := u.writeKeys(c.managed + "\n"); err != nil {
+				t.Fatal(err)
+			}
+			second := u.keysPath() + "2"
+			var err error
+			if c.linkTo != "" {
+				err = os.Symlink(c.linkTo, second)
+			} else {
+				err = os.WriteFile(second, []byte(c.second), 0o600)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			got := ""
+			if err := u.checkRevokedKeys([]string{u.keysPath(), second}, map[string]bool{resource.KeyIdentity(key): true}); err != nil {
+				got = err.Error()
+			}
+			if (got == "") != (c.wantError == "") || !strings.Contains(got, c.wantError) {
+				t.Errorf("got the error %q, want %q", got, c.wantError)
+			}
+		})
 	}
 }

@@ -28,7 +28,7 @@ const (
 
 var (
 	errSSHDirNotDirectory = errors.New(sshDirName + " is not a directory")
-	errUnsafeKeysFile     = errors.New(keysName + " is a link, a special file, too large, or another user's")
+	errUnsafeKeysFile     = errors.New("the file of keys is a link, a special file, too large, or another user's")
 )
 
 // isKeysObstacle reports whether err means that ~/.ssh or authorized_keys is something that the
@@ -122,22 +122,22 @@ func (u *localUser) canRead(st *unix.Stat_t) bool {
 	return int(st.Uid) == u.uid || st.Uid == 0 && st.Mode&0o004 != 0
 }
 
-// readKeysIn returns the content and the attributes of authorized_keys in dir.
-func (u *localUser) readKeysIn(dir int) (text string, st unix.Stat_t, err error) {
+// readKeysIn returns the content and the attributes of the named file of keys in dir.
+func (u *localUser) readKeysIn(dir int, name string) (text string, st unix.Stat_t, err error) {
 	isPlain := func() bool {
 		return st.Mode&unix.S_IFMT == unix.S_IFREG && st.Size <= resource.MaxSSHKeyBytes && u.canRead(&st)
 	}
-	if err := unix.Fstatat(dir, keysName, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
+	if err := unix.Fstatat(dir, name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
 		return "", st, err
 	}
 	if !isPlain() {
 		return "", st, errUnsafeKeysFile
 	}
-	fd, err := unix.Openat(dir, keysName, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_NOCTTY|unix.O_CLOEXEC, 0)
+	fd, err := unix.Openat(dir, name, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_NOCTTY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return "", st, err
 	}
-	f := os.NewFile(uintptr(fd), keysName)
+	f := os.NewFile(uintptr(fd), name)
 	defer f.Close()
 	// Check the open file again, because the user may have replaced it since the first check.
 	if unix.Fstat(fd, &st) != nil || !isPlain() {
@@ -158,7 +158,7 @@ func (u *localUser) readKeys() (text string, ignored bool, err error) {
 		return "", false, err
 	}
 	defer unix.Close(dir)
-	text, file, err := u.readKeysIn(dir)
+	text, file, err := u.readKeysIn(dir, keysName)
 	if safepath.IsNotExist(err) {
 		return "", false, nil
 	}
@@ -247,7 +247,7 @@ func (u *localUser) writeKeys(text string) error {
 // replaceKeysIn replaces authorized_keys in dir with text, or deletes the file if text is empty. A
 // link or another unsafe file of that name is moved aside first.
 func (u *localUser) replaceKeysIn(dir int, text string) error {
-	if _, _, err := u.readKeysIn(dir); errors.Is(err, errUnsafeKeysFile) {
+	if _, _, err := u.readKeysIn(dir, keysName); errors.Is(err, errUnsafeKeysFile) {
 		if err := moveAside(dir, keysName); err != nil {
 			return err
 		}
