@@ -41,6 +41,7 @@ func TestAccountsInside(t *testing.T) {
 		{"created", testCreatedUser}, {"adopted", testAdoptedUser}, {"new root", testAccountsInNewRoot},
 		{"groups", testGroups}, {"visible at once", testAccountsAreVisibleAtOnce}, {"refused", testRefusedAccounts},
 		{"moved home", testMovedHome}, {"failing user", testFailingUserGetsKeys}, {"second file of keys", testRevokedKeyInSecondFile},
+		{"directory is down", testDirectoryIsDown},
 	} {
 		t.Run(c.name, func(t *testing.T) { c.run(newTestHost(t)) })
 	}
@@ -251,4 +252,15 @@ func testRevokedKeyInSecondFile(h *testHost) {
 	hosttest.Sh(h.T, "sed -i 2d /home/pia/.ssh/authorized_keys2")
 	h.Apply(pia("one"), "ok")
 	h.expectLogins("pia", "one two")
+}
+
+// The container lacks the module for LDAP, so that source is unavailable, as it is when its server is down.
+func testDirectoryIsDown(h *testHost) {
+	h.Apply(`{user: {name: quinn}}`, "changed created")
+	hosttest.Sh(h.T, `sed -i.before -E 's/^(passwd|group):.*/& ldap/' /etc/nsswitch.conf`)
+	const declared, refused = `{user: {name: quinn, shell: /bin/bash}}, {user: {name: rita}}, {group: {name: staff2}}`, `"ldap" does not answer`
+	h.Apply(declared, "changed updated", refused, refused)
+	h.expectOutput("getent passwd rita; getent group rita staff2", "")
+	hosttest.Sh(h.T, "mv /etc/nsswitch.conf.before /etc/nsswitch.conf")
+	h.Apply(declared, "ok", "changed created", "changed created")
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os/exec"
-	"slices"
 	"strings"
 	"time"
 
@@ -22,12 +21,13 @@ type Driver struct {
 	originals     string                // the directory for backups of SSH keys
 	declared      []resource.Resource   // the resources being applied, which Expect sets
 	revoked       []resource.Revocation // the access that declarations have taken away, which Expect sets
+	etcDir        string                // the directory of nsswitch.conf
 	sshdDir       string                // the directory of sshd's configuration
 }
 
 // New returns a driver. The argument originals names the directory for backups of SSH keys.
 func New(originals string, users, groups *passwd.Cache) *Driver {
-	return &Driver{users: users, groups: groups, originals: originals, sshdDir: "/etc/ssh"}
+	return &Driver{users: users, groups: groups, originals: originals, etcDir: "/etc", sshdDir: "/etc/ssh"}
 }
 
 // Expect sets the declaration that is about to be applied.
@@ -57,33 +57,6 @@ func (d *Driver) run(command ...string) error {
 		return tool.WithOutput(fmt.Errorf("%s: %w", command[0], err), strings.TrimPrefix(out, command[0]+": "))
 	}
 	return nil
-}
-
-// lookupTimeout limits the wait for a directory service.
-const lookupTimeout = 10 * time.Second
-
-// isResolved reports whether the machine finds a user or group in any source that nsswitch.conf lists. A source
-// that does not answer counts as not having it, so that a local account can be created during an outage.
-func isResolved(ref resource.Ref) bool {
-	database := "passwd"
-	if ref.Kind() == resource.KindGroup {
-		database = "group"
-	}
-	out := &tool.Tail{Limit: 1 << 20} // a group can have thousands of members
-	err := tool.RunTo(out, []string{"getent", "--", database, ref.Key()}, lookupTimeout, nil)
-	// getent takes a name that consists of digits for an ID, so check which account it has found.
-	return err == nil && strings.HasPrefix(out.String(), ref.Key()+":")
-}
-
-// checkNotInDirectory returns an error if a declared user or group, which the local files lack, exists all the
-// same. The agent can neither create such an account nor call it absent.
-func (d *Driver) checkNotInDirectory(ref resource.Ref) error {
-	isDeclared := slices.ContainsFunc(d.declared, func(r resource.Resource) bool { return r.Ref() == ref })
-	if !isDeclared || !isResolved(ref) {
-		return nil
-	}
-	return fmt.Errorf("the %s %s comes from a directory service, such as LDAP, and the agent manages only local accounts; "+
-		"change it there, and remove it from the declaration", ref.Kind(), ref.Key())
 }
 
 func exitedWith(err error, status int) bool {

@@ -2,6 +2,7 @@ package accounts
 
 import (
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -30,6 +31,27 @@ func TestAccountOfDirectoryServiceIsNotAbsent(t *testing.T) {
 			if refused := err != nil && strings.Contains(err.Error(), "directory service"); refused != exists {
 				t.Errorf("%s: %v", name, err)
 			}
+		}
+	}
+}
+
+func TestSSSDCountsOnlyOnceItIsConfigured(t *testing.T) {
+	d := &Driver{etcDir: t.TempDir()}
+	hosttest.Sh(t, "cd "+d.etcDir+`; printf 'passwd: sss files [NOTFOUND=continue] ldap systemd # nis\ngroup: winbind\n' >nsswitch.conf`)
+	if got, want := d.directorySources("passwd"), []string{"ldap"}; !slices.Equal(got, want) {
+		t.Errorf("without sssd.conf, the sources are %q, want %q", got, want)
+	}
+	hosttest.Sh(t, "cd "+d.etcDir+"; mkdir sssd; echo '[sssd]' >sssd/sssd.conf")
+	if got, want := d.directorySources("passwd"), []string{"sss", "ldap"}; !slices.Equal(got, want) {
+		t.Errorf("with sssd.conf, the sources are %q, want %q", got, want)
+	}
+}
+
+func TestUnavailableSourceOfAccounts(t *testing.T) {
+	hosttest.RequirePrograms(t, "getent")
+	for source, want := range map[string]bool{"files": true, "uninstalled": false} {
+		if got := answers("passwd", source); got != want {
+			t.Errorf("source %s answers: got %t, want %t", source, got, want)
 		}
 	}
 }

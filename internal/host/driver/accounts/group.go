@@ -23,6 +23,11 @@ func (d *Driver) ReadGroup(name string) (resource.State, error) {
 // PutGroup creates a group, or changes the ID of an existing one. The argument current is the group's
 // present state, or nil if it does not exist.
 func (d *Driver) PutGroup(g *resource.Group, current resource.State) error {
+	if current == nil {
+		if err := d.checkDirectoriesAnswer(resource.KindGroup); err != nil {
+			return err
+		}
+	}
 	ids, err := d.loadIDs()
 	if err != nil {
 		return err

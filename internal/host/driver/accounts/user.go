@@ -167,6 +167,9 @@ func (d *Driver) checkPrerequisites(u *resource.User) error {
 
 // addUser creates a user and, unless it has another primary group, its own group.
 func (d *Driver) addUser(u *resource.User) error {
+	if err := d.checkDirectoriesAnswer(resource.KindUser); err != nil {
+		return err
+	}
 	ids, err := d.loadIDs()
 	if err != nil {
 		return err
