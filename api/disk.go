@@ -101,6 +101,7 @@ type Disk struct {
 	SSD       bool      `json:"solid_state"`
 	Removable bool      `json:"removable,omitempty"`
 	Remote    bool      `json:"remote,omitempty"` // on a storage network, where other machines may use it too
+	USB       bool      `json:"usb,omitempty"`    // attached by USB
 	Zoned     bool      `json:"zoned,omitempty"`  // host-managed: it accepts only sequential writes
 	Contents  []Content `json:"contents,omitempty"`
 	// SectorSize is the logical sector size in bytes. It is omitted if it is 512 or unknown.

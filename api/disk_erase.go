@@ -16,8 +16,9 @@ type ErasureService interface {
 	// EraseDisk approves a plan that PlanErasure returned. The node's agent erases the disk later.
 	EraseDisk(ctx context.Context, nodeID string, r EraseDiskRequest) (Erasure, error)
 	// PlanMachineErasure returns the disks of a node's machine, for a person to review. It fails if
-	// the machine cannot be erased.
-	PlanMachineErasure(ctx context.Context, nodeID string) (MachineErasurePlan, error)
+	// the machine cannot be erased. Disks that are attached by USB are left out, unless usbDisks, a
+	// list separated by commas, has their serial numbers, WWNs or paths.
+	PlanMachineErasure(ctx context.Context, nodeID, usbDisks string) (MachineErasurePlan, error)
 	// EraseMachine approves the erasure of a machine whose node has left the fleet or is being
 	// removed. RemoveNode and ExpungeNode accept an EraseMachineRequest too, and then remove the
 	// node and approve the erasure in one transaction.
@@ -51,6 +52,9 @@ var (
 	OpPlanMachineErasure = &Operation{
 		Route: "GET /v1/nodes/{id}/machine-erasure-plan", Actions: []Action{ActNodeRead},
 		ID: "plan-machine-erasure", Summary: "Show the disks that the erasure of a machine would destroy",
+		Params: Params{
+			"usbDisks": `query:"usb_disks" maxLength:"2048" doc:"Serial numbers, WWNs or paths of USB disks to include, separated by commas"`,
+		},
 	}
 	OpEraseMachine = &Operation{
 		Route: "POST /v1/nodes/{id}/machine-erasure", Actions: []Action{ActErase}, DryRun: true,

@@ -31,6 +31,8 @@ type EraseMachineRequest struct {
 	Plan    string `json:"plan"`    // MachineErasurePlan.Digest
 	Confirm string `json:"confirm"` // the machine's serial number, or its server UUID
 	Reason  string `json:"reason,omitempty"`
+	// USBDisks repeats the list of USB disks with which the plan was requested.
+	USBDisks string `json:"usb_disks,omitempty" maxLength:"2048"`
 }
 
 // A MachineErasure erases the disks of a machine whose node has left the fleet. The machine boots

@@ -509,8 +509,8 @@ func (c *Client) EraseDisk(ctx context.Context, nodeID string, r api.EraseDiskRe
 }
 
 // PlanMachineErasure implements [api.ErasureService].
-func (c *Client) PlanMachineErasure(ctx context.Context, nodeID string) (api.MachineErasurePlan, error) {
-	k := newCall(api.OpPlanMachineErasure).withPath("id", nodeID)
+func (c *Client) PlanMachineErasure(ctx context.Context, nodeID string, usbDisks string) (api.MachineErasurePlan, error) {
+	k := newCall(api.OpPlanMachineErasure).withPath("id", nodeID).withQuery("usb_disks", usbDisks)
 	return fetch[api.MachineErasurePlan](ctx, c, k)
 }
 

@@ -22,8 +22,22 @@ import (
 
 const eraseMachineUsage = `then erase all of the machine's disks and power it off, as "muster machine erase" does`
 
+// addUSBDiskFlag adds the flag that names the USB disks which the erasure of a machine includes.
+func addUSBDiskFlag(c *cobra.Command, names *[]string) {
+	c.Flags().StringSliceVar(names, "usb-disk", nil, "serial number, WWN or path of a USB disk to erase too (repeatable; default: USB disks are left out)")
+}
+
+// checkUSBDiskFlag returns a usage error if --usb-disk is given to a removal without --erase.
+func checkUSBDiskFlag(names []string, erase bool) error {
+	if len(names) > 0 && !erase {
+		return cmdutil.Usagef("--usb-disk requires --erase")
+	}
+	return nil
+}
+
 func machineErase(a *cmdutil.App) *cobra.Command {
 	var reason string
+	var usbDisks []string
 	c := &cobra.Command{
 		Use:   "erase MACHINE...",
 		Short: "Erase all disks of a machine that has left (destroys its data)",
@@ -43,7 +57,7 @@ the disks that are listed, and expires if the machine does not boot within a wee
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
 			ctx := c.Context()
 			change := cmdutil.Change{Action: "erase the machine of node " + n.Title(), CheckFirst: true}
-			r, err := planMachineErasure(ctx, a, f, n, reason, &change)
+			r, err := planMachineErasure(ctx, a, f, n, reason, usbDisks, &change)
 			if err != nil {
 				return err
 			}
@@ -62,15 +76,17 @@ the disks that are listed, and expires if the machine does not boot within a wee
 		}),
 	}
 	c.Flags().StringVar(&reason, "reason", "", "one-line reason, recorded in the audit log and the certificates")
+	addUSBDiskFlag(c, &usbDisks)
 	return c
 }
 
 // planMachineErasure fetches the plan for erasing n's machine, and updates change so that its prompt lists
 // the disks and asks for the machine's serial number. The returned request already contains that serial
 // number, so the caller must send it only after the user has confirmed change.
-func planMachineErasure(ctx context.Context, a *cmdutil.App, f api.Fleet, n api.Node, reason string,
+func planMachineErasure(ctx context.Context, a *cmdutil.App, f api.Fleet, n api.Node, reason string, usbDisks []string,
 	change *cmdutil.Change) (*api.EraseMachineRequest, error) {
-	p, err := f.PlanMachineErasure(ctx, n.ID)
+	named := strings.Join(usbDisks, ",")
+	p, err := f.PlanMachineErasure(ctx, n.ID, named)
 	if err != nil {
 		return nil, err
 	}
@@ -94,7 +110,7 @@ func planMachineErasure(ctx context.Context, a *cmdutil.App, f api.Fleet, n api.
 	change.Warning = strings.TrimSuffix(warning+"; "+change.Warning, "; ")
 	change.Hardware = cmdutil.MachineIdentity(n.ServerUUID, n.Serial, n.Hostname)
 	change.Hardware.SerialOnly = true
-	return &api.EraseMachineRequest{Plan: p.Digest, Confirm: cmp.Or(n.Serial, n.ServerUUID), Reason: reason}, nil
+	return &api.EraseMachineRequest{Plan: p.Digest, Confirm: cmp.Or(n.Serial, n.ServerUUID), Reason: reason, USBDisks: named}, nil
 }
 
 // printErasureSteps prints the steps of a machine's erasure, or nothing if x is nil.

@@ -18,6 +18,7 @@ import (
 func machineExpunge(a *cmdutil.App) *cobra.Command {
 	var request api.ExpungeRequest
 	var erase bool
+	var usbDisks []string
 	c := &cobra.Command{
 		Use:   "expunge MACHINE...",
 		Short: "Permanently remove a failed, lost or stolen node",
@@ -39,6 +40,9 @@ name, or pass it with --abandon-data. Expunging a node again keeps the original 
   muster machine expunge 8CX2P53 --yes --serial 8CX2P53 --reason "stolen from rack 4"`,
 		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Disruptive | trait.ImpactChecked | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
+			if err := checkUSBDiskFlag(usbDisks, erase); err != nil {
+				return err
+			}
 			d, err := f.Node(c.Context(), n.ID)
 			if err != nil {
 				return err
@@ -49,7 +53,7 @@ name, or pass it with --abandon-data. Expunging a node again keeps the original 
 				Hardware: cmdutil.MachineIdentity(d.ServerUUID, d.Serial, d.Hostname),
 			}
 			if erase {
-				if request.Erase, err = planMachineErasure(c.Context(), a, f, n, request.Reason, &change); err != nil {
+				if request.Erase, err = planMachineErasure(c.Context(), a, f, n, request.Reason, usbDisks, &change); err != nil {
 					return err
 				}
 			} else if d.Erasure.IsOpen() && !d.Erasure.IsDue() {
@@ -83,6 +87,7 @@ name, or pass it with --abandon-data. Expunging a node again keeps the original 
 	cmdutil.RequireReason(c, &request.Reason)
 	c.Flags().BoolVar(&request.ConfirmOff, "confirm-off", false, confirmOffUsage)
 	c.Flags().BoolVar(&erase, "erase", false, eraseMachineUsage)
+	addUSBDiskFlag(c, &usbDisks)
 	return c
 }
 

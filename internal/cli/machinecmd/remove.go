@@ -20,8 +20,9 @@ import (
 // A remover holds the options of "muster machine remove".
 type remover struct {
 	*cmdutil.App
-	request api.RemoveNodeRequest
-	erase   bool
+	request  api.RemoveNodeRequest
+	erase    bool
+	usbDisks []string
 }
 
 func machineRemove(a *cmdutil.App) *cobra.Command {
@@ -50,6 +51,7 @@ reset and a new approval.`,
 	addForceFlag(c, &o.request.Override)
 	c.Flags().BoolVar(&o.request.KeepBootRecords, "keep-boot-records", false, "keep serving the machine's image from its enrolled boot records")
 	c.Flags().BoolVar(&o.erase, "erase", false, eraseMachineUsage)
+	addUSBDiskFlag(c, &o.usbDisks)
 	return c
 }
 
@@ -60,7 +62,7 @@ func (o *remover) checkArgs(c *cobra.Command, args []string) error {
 	case len(args) > 1 && o.erase && o.Flags.Yes:
 		return cmdutil.Usagef("--yes cannot be used with --erase and several machines: each must be confirmed by its serial number")
 	}
-	return nil
+	return checkUSBDiskFlag(o.usbDisks, o.erase)
 }
 
 // run confirms and requests the removal of one node. oldState holds the node's state before the request.
@@ -69,7 +71,7 @@ func (o *remover) run(c *cobra.Command, f cmdutil.Fleet, oldState api.Node) (err
 	r := o.request // a copy, because run is called for each of several nodes
 	change := o.describe(ctx, f, oldState)
 	if o.erase {
-		if r.Erase, err = planMachineErasure(ctx, o.App, f, oldState, cmp.Or(r.Reason, "removal of its node"), &change); err != nil {
+		if r.Erase, err = planMachineErasure(ctx, o.App, f, oldState, cmp.Or(r.Reason, "removal of its node"), o.usbDisks, &change); err != nil {
 			return err
 		}
 	}

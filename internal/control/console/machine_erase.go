@@ -91,7 +91,7 @@ func warnOfCanceledErasure(d *dialog, m api.MachineDetail) error {
 // The list of disks goes last, so that a long list cannot push the warnings out of view. The dialog
 // displays the plan's digest, so the submission fails if the disks have changed since they were shown.
 func showMachineErasure(d *dialog, m api.MachineDetail, submitText string) (*api.EraseMachineRequest, error) {
-	p, err := d.request.api.PlanMachineErasure(d.request.ctx, m.NodeID)
+	p, err := d.request.api.PlanMachineErasure(d.request.ctx, m.NodeID, "")
 	if err != nil {
 		return nil, err
 	}

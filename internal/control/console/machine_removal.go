@@ -167,7 +167,7 @@ func confirmErasures(s machineSelection) (map[string]*api.EraseMachineRequest, e
 	disks := 0
 	var digests []string
 	for _, m := range s.items {
-		p, err := d.request.api.PlanMachineErasure(d.request.ctx, m.NodeID)
+		p, err := d.request.api.PlanMachineErasure(d.request.ctx, m.NodeID, "")
 		if err != nil {
 			return nil, err
 		}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -40,7 +41,7 @@ const failureShownFor = 7 * 24 * time.Hour
 
 // PlanMachineErasure returns the disks that the erasure of a node's machine would cover, or a
 // conflict if the machine cannot be erased.
-func (s *Service) PlanMachineErasure(ctx context.Context, nodeID string) (p api.MachineErasurePlan, err error) {
+func (s *Service) PlanMachineErasure(ctx context.Context, nodeID, usbDisks string) (p api.MachineErasurePlan, err error) {
 	err = s.Snapshot(ctx, "planning the erasure of a machine", func(r *db.ReadTx) error {
 		n, err := store.FindNodeByID(r, nodeID)
 		if err != nil {
@@ -53,7 +54,7 @@ func (s *Service) PlanMachineErasure(ctx context.Context, nodeID string) (p api.
 		if m.Node.ID != nodeID {
 			return api.Problemf(api.CodeConflict, "cannot erase the machine of node %s: it is now node %s", n.Title(), m.Node.ID)
 		}
-		p, err = planMachineErasure(r, m)
+		p, err = planMachineErasure(r, m, usbDisks)
 		return err
 	})
 	return p, err
@@ -91,8 +92,9 @@ func machineErasureBlocker(from db.Querier, m *store.Machine) (string, error) {
 }
 
 // planMachineErasure returns the disks that an erasure of m would cover, and those that it would skip.
-// It returns a conflict if the machine cannot be erased, or has no disk to erase.
-func planMachineErasure(from diskQuerier, m *store.Machine) (p api.MachineErasurePlan, err error) {
+// It returns a conflict if the machine cannot be erased, or has no disk to erase. usbDisks names the
+// USB disks to include, separated by commas.
+func planMachineErasure(from diskQuerier, m *store.Machine, usbDisks string) (p api.MachineErasurePlan, err error) {
 	refuse := func(reason string) error {
 		return api.Problemf(api.CodeConflict, "cannot erase the machine of node %s: %s", m.Node.Title(), reason)
 	}
@@ -107,6 +109,14 @@ func planMachineErasure(from diskQuerier, m *store.Machine) (p api.MachineErasur
 	if err != nil {
 		return p, err
 	}
+	isNamed := map[string]bool{} // by path
+	for name := range strings.FieldsFuncSeq(usbDisks, func(r rune) bool { return r == ',' }) {
+		d, err := hardware.FindAttachedDisk(m.Node, attached, name)
+		if err != nil {
+			return p, err
+		}
+		isNamed[d.Path] = true
+	}
 	// An approval must repeat the plan's digest, which proves that the operator has reviewed these disks.
 	digestInputs := []any{m.Node.ID, m.UUID}
 	for _, d := range attached {
@@ -114,12 +124,21 @@ func planMachineErasure(from diskQuerier, m *store.Machine) (p api.MachineErasur
 		if err != nil {
 			return p, err
 		}
+		// A USB disk may be somebody's backup that happens to be plugged in. Leaving it out makes the
+		// erasure count as failed only if the node has stored data on it.
+		isUnnamedUSB := d.USB && !isNamed[d.Path]
+		wasUsed := d.Record.ID != ""
 		if reason != "" {
 			// Skipping a local disk that is unusable or cannot be identified makes the erasure count as
 			// failed. A removable disk need not be identifiable, because a BMC's virtual media rarely are.
 			isUnidentified := d.Problem != "" && !d.Removable
-			failure := !d.Remote && (d.Unusable != "" || isUnidentified)
+			isForeign := d.Remote || isUnnamedUSB && !wasUsed
+			failure := !isForeign && (d.Unusable != "" || isUnidentified)
 			p.Skipped = append(p.Skipped, api.SkippedDisk{Disk: d.Disk, Reason: reason, Failure: failure})
+			continue
+		}
+		if isUnnamedUSB {
+			p.Skipped = append(p.Skipped, api.SkippedDisk{Disk: d.Disk, Reason: reasonUSB(d, wasUsed), Failure: wasUsed})
 			continue
 		}
 		diskPlan, err := planDiskErasure(from, m.Node, d)
@@ -147,6 +166,14 @@ func planMachineErasure(from diskQuerier, m *store.Machine) (p api.MachineErasur
 	}
 	p.Digest, err = erasurePlanDigest(digestInputs...)
 	return p, err
+}
+
+func reasonUSB(d disklayout.Attached, wasUsed bool) string {
+	reason := "it is attached by USB"
+	if wasUsed {
+		reason += ", although the node has used it"
+	}
+	return reason + "; to erase it too, name it with --usb-disk " + d.Name
 }
 
 const reasonMissing = "it was missing when the machine last reported its disks"
@@ -328,7 +355,7 @@ func ApproveMachineErasure(t *store.Tx, m *store.Machine, r *api.EraseMachineReq
 	if !m.HasLeft() && m.Node.Policy != api.PolicyGracefulRemove {
 		return refuse("the node is in the fleet; use muster machine remove --erase, or muster machine expunge --erase")
 	}
-	plan, err := planMachineErasure(t, m)
+	plan, err := planMachineErasure(t, m, r.USBDisks)
 	if err != nil {
 		return err
 	}

@@ -258,6 +258,7 @@ func noteUnapprovedDisks(t *store.Tx, nodeID string, disks []api.Disk) error {
 			x.Skipped[i] = found
 			changed = true
 		case i < 0 && len(x.Skipped) < 2*api.MaxOpenErasures: // the machine must not grow the list without limit
+			found.Failure = !d.USB // the approval would have left a USB disk out too
 			x.Skipped = append(x.Skipped, found)
 			changed = true
 		}

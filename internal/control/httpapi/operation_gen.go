@@ -1043,10 +1043,11 @@ func bindEraseDisk(a *API, o *api.Operation) {
 
 func bindPlanMachineErasure(a *API, o *api.Operation) {
 	type input struct {
-		NodeID string `path:"id" maxLength:"64"`
+		NodeID   string `path:"id" maxLength:"64"`
+		UsbDisks string `query:"usb_disks" maxLength:"2048" doc:"Serial numbers, WWNs or paths of USB disks to include, separated by commas"`
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.MachineErasurePlan, error) {
-		return s.PlanMachineErasure(ctx, in.NodeID)
+		return s.PlanMachineErasure(ctx, in.NodeID, in.UsbDisks)
 	})
 }
 

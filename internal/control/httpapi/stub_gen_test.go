@@ -359,8 +359,8 @@ func (stub stub) EraseDisk(ctx context.Context, nodeID string, r api.EraseDiskRe
 	return fakeResult[api.Erasure](stub.fake, "EraseDisk", nodeID, r)
 }
 
-func (stub stub) PlanMachineErasure(ctx context.Context, nodeID string) (api.MachineErasurePlan, error) {
-	return fakeResult[api.MachineErasurePlan](stub.fake, "PlanMachineErasure", nodeID)
+func (stub stub) PlanMachineErasure(ctx context.Context, nodeID string, usbDisks string) (api.MachineErasurePlan, error) {
+	return fakeResult[api.MachineErasurePlan](stub.fake, "PlanMachineErasure", nodeID, usbDisks)
 }
 
 func (stub stub) EraseMachine(ctx context.Context, nodeID string, r api.EraseMachineRequest) (api.NodeDetail, error) {

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path"
 	"sync"
 	"time"
 	"unsafe"
@@ -153,7 +152,7 @@ func (m *System) MarkFaults(disks []api.Disk) {
 			disks[i].Failing = v.Reason
 		} else if v.Condition == api.DiskWarning {
 			disks[i].Warning = v.Reason
-		} else if isOnUSB(m.Sys, path.Join("block", path.Base(d.Path))) {
+		} else if d.USB {
 			disks[i].Warning = "it is attached by USB"
 		}
 	}

@@ -139,11 +139,20 @@ func TestUnwrittenHardDiskIsNotReadAgain(t *testing.T) {
 
 func TestSurveyWarnsOfDiskOnUSB(t *testing.T) {
 	link := func(to string) *fstest.MapFile { return &fstest.MapFile{Mode: fs.ModeSymlink, Data: []byte(to)} }
-	m := &System{Sys: fstest.MapFS{
-		"block/sda": link("../devices/pci0000:00/0000:00:17.0/ata1/host0/target0:0:0/0:0:0:0/block/sda"),
-		"block/sdb": link("../devices/pci0000:00/0000:00:14.0/usb2/2-1/2-1:1.0/host6/target6:0:0/6:0:0:0/block/sdb"),
-	}}
-	disks := []api.Disk{{Path: "/dev/sda"}, {Path: "/dev/sdb"}}
+	sys := fstest.MapFS{}
+	for name, device := range map[string]string{
+		"sda": "devices/pci0000:00/0000:00:17.0/ata1/host0/target0:0:0/0:0:0:0/block/sda",
+		"sdb": "devices/pci0000:00/0000:00:14.0/usb2/2-1/2-1:1.0/host6/target6:0:0/6:0:0:0/block/sdb",
+	} {
+		sys["block/"+name] = link("../" + device)
+		sys[device+"/size"] = &fstest.MapFile{Data: []byte("2048")}
+		sys[device+"/device/type"] = &fstest.MapFile{Data: []byte("0")}
+	}
+	m := &System{Sys: sys}
+	disks, err := ReadAllDisks(sys, fstest.MapFS{}, t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
 	m.MarkFaults(disks)
 	if disks[0].Warning != "" || disks[1].Warning != "it is attached by USB" {
 		t.Errorf("the internal disk has the warning %q, and the one on USB %q", disks[0].Warning, disks[1].Warning)

@@ -154,7 +154,7 @@ func readDisk(sys fs.FS, name string, used map[string]api.Content) (api.Disk, bo
 		Vendor: read("device/vendor"), Model: read("device/model"), Size: sectors * 512,
 		SSD: read("queue/rotational") == "0", Removable: read("removable") == "1",
 		Zoned:  read("queue/zoned") == "host-managed" || read("device/type") == scsiZoned,
-		Remote: isRemote(sys, dir),
+		Remote: isRemote(sys, dir), USB: isOnUSB(sys, dir),
 	}
 	if size, _ := strconv.Atoi(read("queue/logical_block_size")); size > 512 {
 		d.SectorSize = size
@@ -179,7 +179,7 @@ func readDisk(sys fs.FS, name string, used map[string]api.Content) (api.Disk, bo
 	}
 	if sectors == 0 {
 		d.Unusable = noCapacity
-		return d, !d.Remote && !isEmptySlot(sys, dir, d)
+		return d, !d.Remote && !isEmptySlot(d)
 	}
 	d.Contents = usersOfDisk(sys, dir, used)
 	if read("ro") == "1" {
@@ -190,11 +190,11 @@ func readDisk(sys fs.FS, name string, used map[string]api.Content) (api.Disk, bo
 
 // isEmptySlot reports whether a device without capacity is a card reader or a BMC's virtual drive
 // with no medium. A drive in a hot-plug bay may claim to be removable too, but has a WWN.
-func isEmptySlot(sys fs.FS, dir string, d api.Disk) bool {
+func isEmptySlot(d api.Disk) bool {
 	if d.RealWWN() != "" {
 		return false
 	}
-	return d.Removable || isOnUSB(sys, dir) || strings.Contains(strings.ToLower(d.Model), "virtual")
+	return d.Removable || d.USB || strings.Contains(strings.ToLower(d.Model), "virtual")
 }
 
 // isOnUSB reports whether the block device in dir is attached by USB.

@@ -34,7 +34,7 @@ func TestCertificatesOfEightDisksPrintOnOnePage(t *testing.T) {
 		return m.Connected && m.NodeState == api.NodeInService
 	})
 	testbed.WaitFor(t, "its disks", func() bool {
-		p, _ := f.admin.PlanMachineErasure(ctx, m.NodeID)
+		p, _ := f.admin.PlanMachineErasure(ctx, m.NodeID, "")
 		return len(p.Disks) == 8
 	})
 	a.open("/machines/" + m.ID)

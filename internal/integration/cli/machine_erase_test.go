@@ -24,6 +24,9 @@ func TestRemoveAMachineHowTo(t *testing.T) {
 	_, address := f.Dev.BMC(2)
 	f.Succeed("machine bmc confirm web2 --address " + address + " --username admin --password-file " + f.Dev.BMCPasswordFile() + " --yes")
 
+	f.Expect(cmdutil.ExitUsage, "", "machine remove web4 --usb-disk SIM00004-1", "requires --erase")
+	f.Expect(cmdutil.ExitNotFound, "", "machine remove web4 --erase --usb-disk SIM00004-1 --usb-disk STICK --dry-run", `"STICK"`)
+
 	for _, step := range clitest.ConsoleSteps(page) {
 		if _, rest, found := strings.Cut(step.Command, " web"); found {
 			step.Input = "SIM0000" + rest[:1] + "\n"

@@ -21,7 +21,7 @@ func (f *fleet) setUp(n int) api.MachineDetail {
 	check(t, err)
 	check(t, errorOf(f.admin.ApproveSetup(ctx, m.ServerUUID, api.SetupApproval{Plan: plan.Digest, Confirm: m.Serial})))
 	m = f.waitForStatus(m.Serial, api.StatusInService)
-	testbed.WaitFor(t, "the node's disks", func() bool { return errorOf(f.admin.PlanMachineErasure(ctx, m.NodeID)) == nil })
+	testbed.WaitFor(t, "the node's disks", func() bool { return errorOf(f.admin.PlanMachineErasure(ctx, m.NodeID, "")) == nil })
 	return m
 }
 

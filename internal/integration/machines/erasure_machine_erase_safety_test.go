@@ -122,7 +122,7 @@ func TestMachineErasureSparesDiskOfAnotherNode(t *testing.T) {
 		volume := DiskInSlot("sdz", "LUN7", api.Content{Kind: "xfs"})
 		volume.WWN = "0x600a098038303053453f463045727a6d"
 		skipped := func() int {
-			return len(Must[api.MachineErasurePlan](t)(s.Erasure.PlanMachineErasure(t.Context(), g.node)).Skipped)
+			return len(Must[api.MachineErasurePlan](t)(s.Erasure.PlanMachineErasure(t.Context(), g.node, "")).Skipped)
 		}
 		g.ReportDisks(0, volume)
 		ExecSQL(t, s, "INSERT INTO evidence (kind, value, machine_id) SELECT 'disk', '"+volume.Identity()+"', machine_id FROM machines")

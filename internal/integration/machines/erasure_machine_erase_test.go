@@ -2,6 +2,7 @@ package machines_test
 
 import (
 	"encoding/hex"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -34,7 +35,7 @@ func newMachineErasureFixture(t *testing.T, s *Fixture) *machineErasureFixture {
 
 func (g *machineErasureFixture) approval() *api.EraseMachineRequest {
 	g.T.Helper()
-	return &api.EraseMachineRequest{Plan: Must[api.MachineErasurePlan](g.T)(g.Fixture.Erasure.PlanMachineErasure(g.T.Context(), g.node)).Digest, Confirm: g.Serial}
+	return &api.EraseMachineRequest{Plan: Must[api.MachineErasurePlan](g.T)(g.Fixture.Erasure.PlanMachineErasure(g.T.Context(), g.node, "")).Digest, Confirm: g.Serial}
 }
 
 func (g *machineErasureFixture) expunge(r *api.EraseMachineRequest) error {
@@ -124,7 +125,7 @@ func TestMachineErasureApproval(t *testing.T) {
 		Must[api.AdoptedDisk](t)(g.Adopt(1, "X3"))
 		g.ReportDisks(0, g.old, DiskInSlot("sdz", "X3"))
 		WantErrorText(t, g.expunge(r), "not the disks that were reviewed")
-		if p := Must[api.MachineErasurePlan](t)(s.Erasure.PlanMachineErasure(ctx, g.node)); len(p.Skipped) != 1 || p.Skipped[0].Disk.Serial != "X3" {
+		if p := Must[api.MachineErasurePlan](t)(s.Erasure.PlanMachineErasure(ctx, g.node, "")); len(p.Skipped) != 1 || p.Skipped[0].Disk.Serial != "X3" {
 			t.Errorf("another node's disk must be left out: %+v", p.Skipped)
 		}
 		if n := CurrentNode(t, s, g.UUID); n.Policy != api.PolicyInService || g.state() != nil {
@@ -132,7 +133,7 @@ func TestMachineErasureApproval(t *testing.T) {
 		}
 
 		ExecSQL(t, s, "UPDATE boot_records SET state = 'discovered', server_uuid = ''")
-		WantErrorText(t, ErrorOf(s.Erasure.PlanMachineErasure(ctx, g.node)), "its system disk")
+		WantErrorText(t, ErrorOf(s.Erasure.PlanMachineErasure(ctx, g.node, "")), "its system disk")
 	})
 }
 
@@ -356,4 +357,44 @@ func TestMachineErasureLeavesRemoteVolumes(t *testing.T) {
 			t.Errorf("%d erasures have started, want %d", len(started), want)
 		}
 	})
+}
+
+func TestMachineErasureIncludesOnlyNamedUSBDisks(t *testing.T) {
+	for name, c := range map[string]struct {
+		named                   string
+		isAdopted               bool
+		wantErased, wantFailure bool
+	}{
+		"not named":                 {},
+		"named":                     {named: "USB1", wantErased: true},
+		"used by the node, unnamed": {isAdopted: true, wantFailure: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			ForEachEngine(t, func(t *testing.T, s *Fixture) {
+				g := newMachineErasureFixture(t, s)
+				drive := DiskInSlot("sdz", "USB1")
+				drive.USB = true
+				g.ReportDisks(0, g.old, g.blank, drive)
+				g.self.Disks = append(g.self.Disks, drive.Disk)
+				if c.isAdopted {
+					Must[api.AdoptedDisk](t)(g.Adopt(0, "USB1"))
+				}
+				WantErrorText(t, ErrorOf(s.Erasure.PlanMachineErasure(t.Context(), g.node, "USB2")), "has no disk")
+				withoutDrive := g.approval()
+				withoutDrive.USBDisks = "USB1"
+				WantErrorText(t, g.expunge(withoutDrive), "not the disks that were reviewed")
+
+				plan := Must[api.MachineErasurePlan](t)(s.Erasure.PlanMachineErasure(t.Context(), g.node, c.named))
+				MustSucceed(t, g.expunge(&api.EraseMachineRequest{Plan: plan.Digest, Confirm: g.Serial, USBDisks: c.named}))
+				started := g.boot("key")
+				g.finish("key", started...)
+				if got := slices.ContainsFunc(started, func(e api.Erasure) bool { return e.Disk.USB }); got != c.wantErased {
+					t.Errorf("the USB disk is erased: got %t, want %t", got, c.wantErased)
+				}
+				if got := g.state().FailedSkip(); (got != nil) != c.wantFailure {
+					t.Errorf("the erasure fails for %+v, want a failure: %t", got, c.wantFailure)
+				}
+			})
+		})
+	}
 }

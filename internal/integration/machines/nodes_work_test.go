@@ -61,7 +61,7 @@ func (w *workbench) ask(kind work.Kind) error {
 	case work.DiskErasure:
 		return ErrorOf(w.erase(w.request(fmt.Sprint("FREE", w.requests))))
 	case work.MachineErasure:
-		plan := Must[api.MachineErasurePlan](w.T)(s.Erasure.PlanMachineErasure(w.ctx, w.node))
+		plan := Must[api.MachineErasurePlan](w.T)(s.Erasure.PlanMachineErasure(w.ctx, w.node, ""))
 		return ErrorOf(admin.RemoveNode(w.ctx, w.node, api.RemoveNodeRequest{Erase: &api.EraseMachineRequest{Plan: plan.Digest, Confirm: w.machine.Serial}}))
 	case work.BurnIn:
 		return ErrorOf(admin.StartBurnIn(w.ctx, w.machine.UUID, api.BurnInRequest{Seconds: 600 * w.requests}))

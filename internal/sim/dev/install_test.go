@@ -111,7 +111,7 @@ func TestCloudImageIsInstalled(t *testing.T) {
 		n, _ := f.Node(t.Context(), leaving.NodeID)
 		return n.State == api.NodeDecommissioned
 	})
-	plan, err := f.PlanMachineErasure(t.Context(), leaving.NodeID)
+	plan, err := f.PlanMachineErasure(t.Context(), leaving.NodeID, "")
 	if err == nil {
 		_, err = f.EraseMachine(t.Context(), leaving.NodeID, api.EraseMachineRequest{Plan: plan.Digest, Confirm: leaving.Serial})
 	}
