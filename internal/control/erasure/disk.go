@@ -261,6 +261,8 @@ func erasureBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, alsoRe
 		return reason, nil
 	}
 	switch {
+	case d.Reserved != "":
+		return d.Reserved, nil
 	case alsoRemoves:
 		return "", nil
 	case d.InService() && d.Record.Policy == api.DiskPolicyInService:

@@ -116,7 +116,7 @@ func adoptionBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached) (stri
 		return store.DescribeMisplaced(record), nil
 	}
 	erasing, err := DescribeErasures(t, d.Disk)
-	return cmp.Or(erasing[d.PreciseIdentity()], inventory.AdoptionBlocker(d.Identified)), err
+	return cmp.Or(erasing[d.PreciseIdentity()], d.Reserved, inventory.AdoptionBlocker(d.Identified)), err
 }
 
 // adoptDisk puts an attached disk into service on m's node, and returns the disk's ID. The caller must

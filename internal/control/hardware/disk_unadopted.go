@@ -167,7 +167,7 @@ func (k knownDisks) unadoptedOf(n nodeInventory) (all []api.UnadoptedDisk) {
 	for _, d := range slices.DeleteFunc(attached, disklayout.Attached.InService) {
 		u := api.UnadoptedDisk{
 			NodeID: n.id, Hostname: n.hostname, Disk: d.Hardware(), Name: d.Name,
-			Refused: inventory.AdoptionBlocker(d.Identified),
+			Refused: cmp.Or(d.Reserved, inventory.AdoptionBlocker(d.Identified)),
 		}
 		u.Health = k.health.Of(n.id, d.Disk).DiskHealth
 		u.Warnings = inventory.AdoptionWarnings(u.Disk, u.Health, k.minimums)

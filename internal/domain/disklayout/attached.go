@@ -3,6 +3,7 @@ package disklayout
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"muster.internal/api"
 )
@@ -17,6 +18,9 @@ type Attached struct {
 	// several times, this is the record in service, or else the newest. Its ID is empty if the disk was
 	// never adopted there.
 	Record api.NodeDisk
+	// Reserved, if set, is the reason why the disk must not be adopted or erased although no record in
+	// service matches it: it holds the data of a disk that is missing from the node.
+	Reserved string
 
 	sharesRecord bool // another attached disk matches Record too
 }
@@ -80,12 +84,46 @@ func Recognize(reported []api.HardwareDisk, records []api.NodeDisk) []Attached {
 
 	// Only a disk that no record has claimed by its identity may be recognized by its serial number.
 	for _, r := range unmatched {
-		if i := indexBySerial(all, r.Disk); i >= 0 {
+		if i := indexBySerial(all, r); i >= 0 {
 			all[i].Record = r
 			assignIdentity(r, []*Attached{&all[i]})
+		} else {
+			reserveDataOf(r, all)
 		}
 	}
 	return all
+}
+
+// reserveDataOf sets Reserved on the disks that hold the data of a missing disk. Such a disk may be the
+// missing one, which another controller or firmware reports under other identifiers.
+func reserveDataOf(missing api.NodeDisk, all []Attached) {
+	for i, d := range all {
+		// A former member of the pool still has the pool's label, but also has a record.
+		mayBeMember := missing.Member && d.Record.ID == "" && HoldsPool(d.Disk)
+		isMember := mayBeMember && (SameDrive(missing.Disk, d.Disk) || sharesPoolWithMember(d, all))
+		if !d.InService() && (isMember || holdsFilesystemOf(d.Disk, missing)) {
+			all[i].Reserved = "it holds this node's data, and may be the missing disk " + missing.Title() + " under another identity; " +
+				"restore the controller or firmware that it had, or expunge that disk if its data is no longer needed"
+		}
+	}
+}
+
+// sharesPoolWithMember reports whether d holds part of the same pool as one of the node's pool members.
+func sharesPoolWithMember(d Attached, all []Attached) bool {
+	isOnDisk := func(c api.Content) bool {
+		return isPool(c) && slices.ContainsFunc(d.Contents, func(own api.Content) bool { return own.GUID == c.GUID })
+	}
+	return slices.ContainsFunc(all, func(other Attached) bool {
+		return other.InService() && other.Record.Member && slices.ContainsFunc(other.Contents, isOnDisk)
+	})
+}
+
+// holdsFilesystemOf reports whether d holds what the agent created on the adopted disk r. The disk's ID is the
+// UUID of its file system, and ends the label of its encrypted volume.
+func holdsFilesystemOf(d api.Disk, r api.NodeDisk) bool {
+	return slices.ContainsFunc(d.Contents, func(c api.Content) bool {
+		return c.GUID == r.ID || c.Kind == "luks" && strings.HasSuffix(c.Name, ":"+r.ID)
+	})
 }
 
 // SameDrive reports whether two disks have the same vendor, model and real serial number.
@@ -94,7 +132,8 @@ func SameDrive(a, b api.Disk) bool {
 }
 
 // indexBySerial returns the index of an adopted disk that no longer reports its identity, or -1.
-func indexBySerial(all []Attached, adopted api.Disk) int {
+func indexBySerial(all []Attached, r api.NodeDisk) int {
+	adopted := r.Disk
 	if i := slices.IndexFunc(all, func(d Attached) bool { return d.isRemnantOf(adopted) }); i >= 0 {
 		return i
 	}
@@ -106,7 +145,9 @@ func indexBySerial(all []Attached, adopted api.Disk) int {
 		return -1
 	}
 	d := all[i]
-	contradicts := d.Size != adopted.Size || d.RealWWN() != "" && adopted.RealWWN() != ""
+	// A different WWN means another disk, unless the disk has the adopted one's file system.
+	hasOtherWWN := d.RealWWN() != "" && adopted.RealWWN() != ""
+	contradicts := d.Size != adopted.Size || hasOtherWWN && !holdsFilesystemOf(d.Disk, r)
 	// A pool reports its members under their present identities, so a member needs a record of that identity.
 	if contradicts || d.Record.State == api.DiskInService || HoldsPool(d.Disk) {
 		return -1

@@ -34,3 +34,41 @@ func TestRecognizeDiskWhoseWWNIsHiddenOrRevealed(t *testing.T) {
 		}
 	}
 }
+
+func TestDiskWithTheNodesDataIsNotNew(t *testing.T) {
+	const oldWWN, newWWN = "naa.5000c500a1b2c3d4", "naa.600508b1001c2d3e"
+	pool := func(guid string) api.Content {
+		return api.Content{Kind: disklayout.ContentBtrfs, Name: api.PoolName, GUID: guid}
+	}
+	for name, c := range map[string]struct {
+		isMember bool
+		serial   string
+		content  api.Content
+		want     string
+	}{
+		"its file system":                 {false, "ZA1", api.Content{Kind: "ext4", GUID: "id"}, "in service"},
+		"its encrypted volume":            {false, "ZA1", api.Content{Kind: "luks", Name: "muster:id"}, "in service"},
+		"its file system, another serial": {false, "ZB2", api.Content{Kind: "ext4", GUID: "id"}, "reserved"},
+		"another file system":             {false, "ZA1", api.Content{Kind: "ext4", GUID: "other"}, "new"},
+		"the pool":                        {true, "ZA1", pool("own"), "reserved"},
+		"the pool, another serial":        {true, "ZB2", pool("own"), "reserved"},
+		"another machine's pool":          {true, "ZB2", pool("other"), "new"},
+	} {
+		mirror := api.Disk{Path: "/dev/sdb", Serial: "ZM9", Size: 1 << 40, Contents: []api.Content{pool("own")}}
+		records := []api.NodeDisk{
+			{ID: "id", State: api.DiskInService, Member: c.isMember, Disk: api.Disk{Serial: "ZA1", WWN: oldWWN, Size: 1 << 40}},
+			{ID: "mirror", State: api.DiskInService, Member: true, Disk: mirror},
+		}
+		changed := api.Disk{Path: "/dev/sda", Serial: c.serial, WWN: newWWN, Size: 1 << 40, Contents: []api.Content{c.content}}
+		d := disklayout.Recognize([]api.HardwareDisk{{Disk: changed}, {Disk: mirror}}, records)[0]
+		got := "new"
+		if d.InService() {
+			got = "in service"
+		} else if d.Reserved != "" {
+			got = "reserved"
+		}
+		if got != c.want {
+			t.Errorf("a disk with another WWN and %s is %s, want %s", name, got, c.want)
+		}
+	}
+}

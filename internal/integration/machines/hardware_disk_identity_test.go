@@ -157,3 +157,20 @@ func TestReplacementOnAnotherMembersDevice(t *testing.T) {
 		WantErrorText(t, err, "on the same physical device as /dev/nvme0n1")
 	})
 }
+
+func TestDiskWithTheDataOfAMissingDisk(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		const reason = "may be the missing disk X1"
+		g := newErasureFixture(t, s)
+		g.ReportDisks(0, DiskInSlot("sdx", "X1"))
+		id := Must[api.AdoptedDisk](t)(g.Adopt(0, "X1")).ID
+		g.ReportDisks(0, diskWithWWN("sdx", sharedWWN, "VOLUME1", api.Content{Kind: "ext4", GUID: id}))
+		if got := listUnadopted(g.DiskFixture)[0].Refused; !strings.Contains(got, reason) || strings.Contains(got, "erase") {
+			t.Errorf("the disk is listed with %q, want %q and no advice to erase it", got, reason)
+		}
+		WantErrorText(t, ErrorOf(g.Adopt(0, "VOLUME1")), reason)
+		plan := Must[api.ErasurePlan](t)(s.Erasure.PlanErasure(t.Context(), g.Nodes[0], "VOLUME1"))
+		request := api.EraseDiskRequest{Disk: "VOLUME1", Plan: plan.Digest, Confirm: "VOLUME1"}
+		WantErrorText(t, ErrorOf(s.Erasure.ApproveDiskErasure(t.Context(), g.Now, Ada, g.Nodes[0], request)), reason)
+	})
+}
