@@ -102,6 +102,16 @@ func runNetbooted(ctx context.Context, e *env) error {
 	}
 	boot, cred := m.ChooseRole(args.Mode, facts.UUID, e.pauseForDisks(ctx))
 	e.logf("this machine (%s) starts as %s: %s", facts.UUID, boot.Role, boot.Reason)
+	// A node that lacks its pool announces itself, so that it can be set up again, but keeps looking for its disks.
+	for args.Mode == string(agent.RoleNode) && boot.Role == agent.RoleEnroll && !args.Local {
+		announce := func(ctx context.Context) error { return announceAndServe(ctx, e, args, facts) }
+		err := serveUntilPoolAppears(ctx, announce, m.WatchForPoolDisks(), filepath.Join(m.Run, lockFile))
+		if !errors.Is(err, errPoolAppeared) {
+			return err
+		}
+		boot, cred = m.ChooseRole(args.Mode, facts.UUID, e.pauseForDisks(ctx))
+		e.logf("%v; this machine now starts as %s: %s", err, boot.Role, boot.Reason)
+	}
 	if args.Local {
 		if boot.Role != agent.RoleNode {
 			return e.refuseLocalBoot(ctx, boot.Reason)
@@ -162,6 +172,35 @@ func (e *env) pauseForDisks(ctx context.Context) func(reason string) bool {
 			return false
 		}
 		return time.Now().Before(deadline)
+	}
+}
+
+var errPoolAppeared = errors.New("a disk of a pool has appeared")
+
+// serveUntilPoolAppears runs serve, and calls hasAppeared every few seconds. Once that returns true, it
+// ends serve and returns errPoolAppeared. It never interrupts a setup, which holds the lock in the file setupLock.
+func serveUntilPoolAppears(ctx context.Context, serve func(context.Context) error, hasAppeared func() bool, setupLock string) error {
+	serving, stop := context.WithCancel(ctx)
+	defer stop()
+	served := make(chan error, 1)
+	go func() { served <- serve(serving) }()
+	for {
+		select {
+		case err := <-served:
+			return err
+		case <-time.After(lateDiskInterval):
+		}
+		if !hasAppeared() {
+			continue
+		}
+		lock, err := lockSetup(setupLock)
+		if err != nil {
+			return <-served // an operator has approved a setup, which replaces the pool
+		}
+		stop()
+		<-served
+		lock.Close()
+		return errPoolAppeared
 	}
 }
 
@@ -235,8 +274,11 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 	f.Revisions = machine.Revisions(f.Disks)
 	neighbors := machine.WatchNeighbors(ctx)
 	// Bring up the unused NICs, so that the switches announce themselves on them. Do it in the
-	// background, because some drivers take seconds.
-	go machine.RaiseIdleNICs(neighbors.Annotate(f.Revisions.NICs))
+	// background, because some drivers take seconds. That disables ARP and IPv6 on them until the next
+	// boot, so leave them alone on a node, which may yet find its pool and use them.
+	if args.Mode != string(agent.RoleNode) {
+		go machine.RaiseIdleNICs(neighbors.Annotate(f.Revisions.NICs))
+	}
 	burnIn := burnjob.NewRunner(ctx, e.netbootBurnInTools(args), e.logLimited)
 	defer burnIn.Stop()
 

@@ -2,13 +2,18 @@ package host
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"errors"
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // A second setup is rejected while the first runs, and accepted once the first has
@@ -66,5 +71,26 @@ func TestConsoleHidesProof(t *testing.T) {
 	}
 	if b.String() != "muster-host: setup 1/2 a\nend\n" {
 		t.Errorf("the console shows %q", b.String())
+	}
+}
+
+func TestLatePoolEndsTheWaitForApprovalButNoSetup(t *testing.T) {
+	for isSettingUp, want := range map[bool]error{false: errPoolAppeared, true: busclient.ErrReboot} {
+		name := filepath.Join(t.TempDir(), lockFile)
+		if isSettingUp {
+			lock, err := lockSetup(name)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer lock.Close()
+		}
+		synctest.Test(t, func(t *testing.T) {
+			start := time.Now()
+			hasAppeared := func() bool { return time.Since(start) > 10*time.Minute }
+			serve := func(ctx context.Context) error { return cmp.Or(ctxtime.Sleep(ctx, time.Hour), busclient.ErrReboot) }
+			if got := serveUntilPoolAppears(t.Context(), serve, hasAppeared, name); !errors.Is(got, want) {
+				t.Errorf("with a setup (%t): got %v, want %v", isSettingUp, got, want)
+			}
+		})
 	}
 }

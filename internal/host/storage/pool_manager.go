@@ -51,6 +51,27 @@ func (m *PoolManager) ChooseRole(mode, serverUUID string, pause func(reason stri
 	}
 }
 
+// WatchForPoolDisks returns a function that reports whether a disk of a pool has appeared since the last
+// attempt of ChooseRole. That function opens no pool, and reads the disks only when there is a new one.
+func (m *PoolManager) WatchForPoolDisks() (hasAppeared func() bool) {
+	known := slices.Clone(m.surveyed)
+	isNew := func(d api.Disk) bool {
+		return !slices.ContainsFunc(known, func(k api.Disk) bool { return disklayout.SameDevice(d, k) })
+	}
+	return func() bool {
+		if !slices.ContainsFunc(m.RelistDisks(known), isNew) {
+			return false
+		}
+		disks, err := m.ScanDisks()
+		if err != nil {
+			return false // the next call tries again
+		}
+		found := slices.ContainsFunc(disks, func(d api.Disk) bool { return isNew(d) && disklayout.HoldsPool(d) })
+		known = disks
+		return found
+	}
+}
+
 // A RootStore holds the root file systems of an open pool.
 type RootStore interface {
 	// EnsureRoot creates the named root file system if needed, and returns its mount

@@ -189,6 +189,26 @@ func TestMembersOfBtrfs(t *testing.T) {
 		}
 		boot(2)
 		y.expectHealth("healthy")
+
+		// The disks appear only after the wait has ended.
+		if err := (&btrfs{y.PoolManager}).close(""); err != nil {
+			t.Fatal(err)
+		}
+		y.Sys.(overSys).MapFS["block"] = &fstest.MapFile{Mode: os.ModeDir} // it exists without disks too
+		first, second := y.unplug(names[0]), y.unplug(names[1])
+		y.ChooseRole("node", me, func(string) bool { return false })
+		hasAppeared := y.WatchForPoolDisks()
+		if hasAppeared() {
+			t.Error("a disk of the pool is reported before it has appeared")
+		}
+		first()
+		second()
+		if !hasAppeared() {
+			t.Error("the disks of the pool are not noticed")
+		}
+		y.ChooseRole("node", me, func(string) bool { return false })
+		y.expectHealth("healthy")
+
 		boot(1)
 		if _, p, err := y.openPool(); p == nil || !strings.HasPrefix(p.Health(), "degraded") {
 			t.Errorf("after the wait the pool is %+v, %v; want it open and degraded", p, err)
