@@ -28,7 +28,7 @@ func enrollCommand(ctx context.Context, e *env) error {
 	dir, again := stateDir, false
 	err := e.parseFlags("enroll", func(f *flag.FlagSet) {
 		f.Usage = func() { printEnrollHelp(f) }
-		f.BoolVar(&again, "again", false, "re-enroll an enrolled machine: replace its credential but keep its managed resources")
+		f.BoolVar(&again, "again", false, "re-enroll an enrolled machine: replace its credential, and remove nothing")
 		f.StringVar(&tokenSource, "token", "", "where to read the enrollment token: - for standard input, or @FILE (default: prompt)")
 		f.StringVar(&dir, "state", stateDir, "directory to store the credential in")
 		f.StringVar(&uuid, "uuid", "", "the machine's UUID, if its firmware has no unique one")
@@ -148,6 +148,7 @@ func (e *env) redeemToken(ctx context.Context, t enrolltoken.Token, ca []byte, d
 	if err != nil {
 		return enrollmentError(err)
 	}
+	enroller.nodeID = reply.NodeID
 	if err := enroller.Store(reply.APIKey); err != nil {
 		return fmt.Errorf("cannot store the key, which is delivered only once; "+
 			"ask an operator to issue a token for this node (muster auth token issue --as %s): %w", reply.NodeID, err)

@@ -211,6 +211,34 @@ func TestReenroll(t *testing.T) {
 	}
 }
 
+func TestEnrollInAnotherFleetRemovesNothing(t *testing.T) {
+	t.Parallel()
+	for name, deletesCredential := range map[string]bool{"with the old credential": false, "without it": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			previous, next, b := newRealPlane(t, nil), newRealPlane(t, nil), newTestHost(t)
+			first := previous.enrollNode(b)
+			previous.declare(b, first, strings.ReplaceAll(oneFile, "GENERATION", "one"))
+			r := b.start(nil)
+			previous.awaitReport(r, first, 1, "")
+			if deletesCredential {
+				if err := credential.Drop(credentialFile(b.state)); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if code, out := b.enroll(next.IssueToken(""), "--again"); code != 0 || !strings.Contains(out, "no longer manages 1 resource") {
+				t.Fatalf("status %d, want 0 and a warning: %s", code, out)
+			}
+			second := next.activeNode()
+			next.declare(b, second, "resources: []")
+			next.awaitReport(r, second, 1, "")
+			if got, want := b.motd(), "one\n"; got != want {
+				t.Errorf("the previous fleet's file contains %q, want %q", got, want)
+			}
+		})
+	}
+}
+
 // A key is delivered only once, so storing it waits for another muster-host to finish.
 // The state that the other one wrote last is discarded.
 func TestEnrolledWhileBusy(t *testing.T) {
@@ -224,7 +252,7 @@ func TestEnrolledWhileBusy(t *testing.T) {
 	store := func() error {
 		return credential.Store(credentialFile(b.state), setup.Credential{APIKey: "mus_planted"})
 	}
-	go func() { stored <- replaceIdentity(b.state, func(text string) { output <- text }, store) }()
+	go func() { stored <- replaceIdentity(b.state, false, func(text string) { output <- text }, store) }()
 	select {
 	case text := <-output:
 		if !strings.Contains(text, "another muster-host is busy") {

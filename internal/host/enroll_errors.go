@@ -63,7 +63,8 @@ machine can read arguments.
 With --again, a machine re-enrolls as the same node if its registration was
 disabled or the token names its node ("muster auth token issue --as NODE"). If its
 node is decommissioned, it enrolls as a new node. The hardware of an active node
-is rejected unless the token names that node.
+is rejected unless the token names that node. In another fleet, the resources of
+the previous one stay on the machine, but are no longer managed.
 
 flags:
 `)

@@ -178,7 +178,9 @@ func TestReenrollWhileRunning(t *testing.T) {
 			if code, out := b.enroll(next.IssueToken(""), "--again"); code != 0 {
 				t.Fatal(out)
 			}
-			next.declare(b, next.activeNode(), strings.ReplaceAll(oneFile, "GENERATION", "new"))
+			// In another fleet, the agent no longer owns the file.
+			adopted := strings.NewReplacer("GENERATION", "new", "}}", "}, adopt: true, resolve: take}").Replace(oneFile)
+			next.declare(b, next.activeNode(), adopted)
 			r.waitUntil(t, "the new control plane's declaration is applied", func() bool { return b.motd() == "new\n" })
 		})
 	}

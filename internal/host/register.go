@@ -3,6 +3,7 @@ package host
 import (
 	"context"
 	"crypto/sha256"
+	"crypto/x509"
 	"encoding/hex"
 	"encoding/pem"
 	"errors"
@@ -175,6 +176,7 @@ type enrollClient struct {
 	start      time.Time
 	state      string // the state directory
 	credential setup.Credential
+	nodeID     string // the node that the machine has become; only an enrollment by token learns it
 }
 
 func (d *enrollClient) Register() (api.RegisterReply, error) {
@@ -209,7 +211,34 @@ func (d *enrollClient) Store(key string) error {
 	d.credential.APIKey = key
 	// The proxy setting is saved first, because a waiting agent connects as soon as the credential appears.
 	d.e.saveProxy(d.state)
-	return replaceIdentity(d.state, d.Log, func() error { return credential.Store(credentialFile(d.state), d.credential) })
+	return replaceIdentity(d.state, d.leavesFleet(), d.Log, func() error { return credential.Store(credentialFile(d.state), d.credential) })
+}
+
+// leavesFleet reports whether the machine was last enrolled in another fleet. A fleet is known by its CA. A
+// machine that has missed a rotation of the CA is still in the same fleet if it remains the same node.
+func (d *enrollClient) leavesFleet() bool {
+	// Either file may be missing or damaged, and then is no evidence.
+	previous, _ := credential.Load(credentialFile(d.state))
+	identity, _ := credential.LoadIdentity(identityFile(d.state))
+	if previous.CA == "" && identity.Certificate == nil {
+		return false
+	}
+	if d.nodeID != "" && d.nodeID == identity.NodeID() {
+		return false
+	}
+	for block, rest := pem.Decode([]byte(d.credential.CA)); block != nil; block, rest = pem.Decode(rest) {
+		fingerprint := sha256.Sum256(block.Bytes)
+		if sameFleet(previous.CA, fingerprint[:]) || isIssuedBy(identity.Certificate, block.Bytes) {
+			return false
+		}
+	}
+	return true
+}
+
+// isIssuedBy reports whether a certificate, which may be nil, was signed by the CA with the given DER encoding.
+func isIssuedBy(certificate *x509.Certificate, caDER []byte) bool {
+	ca, err := x509.ParseCertificate(caDER)
+	return certificate != nil && err == nil && certificate.CheckSignatureFrom(ca) == nil
 }
 
 func (d *enrollClient) codeFile() string { return filepath.Join(d.state, "approval-code") }

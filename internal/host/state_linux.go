@@ -198,8 +198,9 @@ func deleteIdentity(dir string, d *state.Dir) error {
 
 // replaceIdentity deletes the previous node's state and calls the function store to save the new
 // credential. It holds the state lock, because another muster-host could otherwise
-// write the old state back or sweep away a half-written file.
-func replaceIdentity(dir string, logf func(string), store func() error) error {
+// write the old state back or sweep away a half-written file. leavesFleet says that the new credential
+// is for another fleet than the old one.
+func replaceIdentity(dir string, leavesFleet bool, logf func(string), store func() error) error {
 	d, err := state.Open(dir, 0)
 	if errors.Is(err, state.ErrBusy) {
 		logf("another muster-host is busy on this machine; waiting for it before storing the credential")
@@ -211,10 +212,35 @@ func replaceIdentity(dir string, logf func(string), store func() error) error {
 		return err
 	}
 	defer d.Close()
+	if leavesFleet {
+		if err := forgetFleetResources(d, logf); err != nil {
+			return fmt.Errorf("forgetting the previous fleet's resources: %w", err)
+		}
+	}
 	if err := deleteNodeState(dir, d); err != nil {
 		return err
 	}
 	return store()
+}
+
+// forgetFleetResources takes the resources that a control plane declared out of the ledger, and leaves them
+// on the machine. The first declaration of another fleet would otherwise remove them all.
+func forgetFleetResources(d *state.Dir, logf func(string)) error {
+	ledger, err := d.Ledger()
+	if err != nil {
+		return err
+	}
+	before := ledger.Len()
+	for _, o := range ledger.All() {
+		if !o.Local {
+			err = errors.Join(err, ledger.Forget(o.Ref))
+		}
+	}
+	if n := before - ledger.Len(); n > 0 {
+		logf("warning: the agent no longer manages " + api.Count(n, "resource") + " of the previous fleet, and removes none; " +
+			"its services keep running and its users can still log in, until you adopt or remove them")
+	}
+	return errors.Join(err, ledger.Close(), d.Drop(formerServicesRecord))
 }
 
 // deleteNodeState deletes the state that belongs to one node identity and must not

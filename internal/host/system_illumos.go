@@ -31,7 +31,7 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, _ bool
 
 // replaceIdentity only calls the function store, which saves the new credential. On illumos the agent
 // keeps no other state that belongs to the previous identity.
-func replaceIdentity(_ string, _ func(string), store func() error) error { return store() }
+func replaceIdentity(_ string, _ bool, _ func(string), store func() error) error { return store() }
 
 // smfCommand prints the service manifest, to be saved where SmartOS imports manifests
 // at boot.
