@@ -121,6 +121,9 @@ type BooterService interface {
 	// TakeBundle returns the script and encrypted credential bundle of an approved
 	// setup. It succeeds only once per approval.
 	TakeBundle(ctx context.Context, serverUUID string, r TakeRequest) (TakenBundle, error)
+	// PermitSetup allows a running setup to take a step that cannot be undone. It succeeds again if it
+	// is repeated, and returns CodeConflict or CodeNotFound once the setup has ended.
+	PermitSetup(ctx context.Context, serverUUID string, r SetupPermitRequest) error
 	// SetupProgress appends lines to the install log of a running setup.
 	SetupProgress(ctx context.Context, serverUUID string, p SetupProgress) error
 	// SetupComplete reports that a setup succeeded.
@@ -204,6 +207,11 @@ var (
 	OpTakeBundle = &Operation{
 		Route: "POST /v1/booter/registrations/{uuid}/take", Actions: []Action{ActBooterInstall},
 		ID: "take-bundle", Summary: "Fetch an approved setup's bundle; succeeds only once",
+		Limits: Limits{Body: SmallBodyLimit, Stores: storesState},
+	}
+	OpPermitSetup = &Operation{
+		Route: "POST /v1/booter/registrations/{uuid}/permit", Actions: []Action{ActBooterInstall},
+		ID: "permit-setup", Summary: "Ask whether a running setup may write to the disks, or reboot",
 		Limits: Limits{Body: SmallBodyLimit, Stores: storesState},
 	}
 	OpSetupProgress = &Operation{

@@ -39,6 +39,7 @@ func Operations() []*Operation {
 		OpReportBurnIn,
 		OpSessionChanged,
 		OpTakeBundle,
+		OpPermitSetup,
 		OpSetupProgress,
 		OpSetupComplete,
 		OpSetupFailed,

@@ -128,6 +128,10 @@ type Registration struct {
 	LastSetupError string     `json:"last_setup_error,omitempty"`
 	AssignedImage  *ImageRef  `json:"assigned_pi,omitempty"`
 	DiskLayout     *SetupPlan `json:"disk_layout,omitempty"` // the approved setup plan
+	// SetupPermit says how far a running setup has been allowed to go. In the response to cancel-setup, it
+	// is that of the canceled setup: unless it is empty, the cancellation came too late to save the disks'
+	// contents, and LastSetupError says what could no longer be stopped.
+	SetupPermit SetupPermit `json:"setup_permit,omitempty"`
 
 	// Booter is the booter through which the machine last announced itself.
 	Booter string `json:"booter,omitempty"`

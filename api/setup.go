@@ -234,6 +234,8 @@ type Install struct {
 type TakeRequest struct {
 	Attempt int64  `json:"setup_attempt"`
 	Session string `json:"session"`
+	// Capability is that of the booter. A booter of version 0.1.0 sends none.
+	Capability int `json:"capability,omitempty"`
 }
 
 // A TakenBundle is sent to the machine to run its setup. Script is identical for all nodes, and Env

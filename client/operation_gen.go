@@ -208,6 +208,12 @@ func (c *Client) TakeBundle(ctx context.Context, serverUUID string, r api.TakeRe
 	return fetch[api.TakenBundle](ctx, c, k)
 }
 
+// PermitSetup implements [api.BooterService].
+func (c *Client) PermitSetup(ctx context.Context, serverUUID string, r api.SetupPermitRequest) error {
+	k := newCall(api.OpPermitSetup).withPath("uuid", serverUUID).withBody(r)
+	return c.do(ctx, k)
+}
+
 // SetupProgress implements [api.BooterService].
 func (c *Client) SetupProgress(ctx context.Context, serverUUID string, p api.SetupProgress) error {
 	k := newCall(api.OpSetupProgress).withPath("uuid", serverUUID).withBody(p)

@@ -67,6 +67,10 @@ func (q queuedControl) TakeBundle(ctx context.Context, uuid string, r api.TakeRe
 	return got, err
 }
 
+func (q queuedControl) PermitSetup(ctx context.Context, uuid string, r api.SetupPermitRequest) error {
+	return q.withSlot(ctx, func() error { return q.BooterService.PermitSetup(ctx, uuid, r) })
+}
+
 func (q queuedControl) SetupProgress(ctx context.Context, uuid string, p api.SetupProgress) error {
 	return q.withSlot(ctx, func() error { return q.BooterService.SetupProgress(ctx, uuid, p) })
 }

@@ -157,6 +157,8 @@ func (b *Booter) serveMachineFile(w http.ResponseWriter, r *http.Request, q *fil
 		serveLocalBoot(w, r, q)
 	case boot.ModePath:
 		serveMode(w, r, q)
+	case boot.SetupPath:
+		b.serveSetup(w, r, q)
 	case boot.ErasurePath:
 		b.serveErasure(w, r, q)
 	case boot.NetworkingPath, boot.NetworkingPath + boot.HashSuffix:

@@ -34,7 +34,6 @@ type installState struct {
 	fresh     bool         // the booter's copy of the requested installs (Directory) is at least as new as entry
 	alive     bool         // the machine's connection for which the install was approved is still open on this booter
 	hasBundle bool         // the credential bundle of the entry's setup attempt is in memory
-	running   bool         // an earlier script is still running in this boot of the machine
 	staging   bool         // the install's cloud image cannot be served yet
 	seq       int64        // change feed position of the Directory
 	now       time.Time
@@ -44,8 +43,6 @@ type installState struct {
 const (
 	reasonNothingRan = "the connection to the machine ended, or the booter restarted, before the script was sent; nothing was run on the machine"
 	reasonLost       = "the connection to the machine ended before the script reached it; nothing was run on the machine"
-	reasonTimeout    = "timed out waiting for the machine's reply; it may have been interrupted while creating its pool"
-	reasonBusy       = "the script of an earlier approval is still running on the machine, so no new script was sent; restart the machine, then approve again"
 )
 
 // reportedTTL limits how long an install stays in the journal after its outcome was reported to the
@@ -65,8 +62,6 @@ func decideAction(s installState) (action, string) {
 		switch {
 		case requested == nil || requested.Taken || !s.alive:
 			return actWait, "" // another booter has the credential bundle, or the machine is not connected here
-		case s.running:
-			return actFail, reasonBusy
 		case s.staging:
 			return actWait, ""
 		}
@@ -104,10 +99,7 @@ func decideAction(s installState) (action, string) {
 		}
 		return actFail, reasonNothingRan
 	}
-	// The script was sent, and its reply has not arrived.
-	if s.now.After(e.GiveUp) {
-		return actFail, reasonTimeout
-	}
+	// The script was sent, and its reply has not arrived. If it never does, the control plane ends the setup.
 	return actWait, ""
 }
 

@@ -160,14 +160,14 @@ func TestCanceledWhileScriptRuns(t *testing.T) {
 		}
 		reconnect(40 * time.Second)
 		l.plane.mu.Lock()
-		if l.plane.approvals < 2 || l.plane.ends[1] != "failed: "+reasonBusy {
+		if l.plane.approvals < 2 || l.plane.ends[1] != "failed: another setup is running" {
 			t.Errorf("%d approvals, ends %q", l.plane.approvals, l.plane.ends)
 		}
 		l.plane.mu.Unlock()
 		time.Sleep(time.Minute) // the first script ends
 		reconnect(10 * time.Minute)
 		synctest.Wait()
-		if state, how := l.plane.now(); state != api.Approved || l.concurrent != 0 || l.afterSetup != 0 {
+		if state, how := l.plane.now(); state != api.Approved || l.concurrent != 1 || l.afterSetup != 0 {
 			t.Errorf("%s, runs %v, %d concurrent scripts", how, l.runs, l.concurrent)
 		}
 		cancel()

@@ -44,7 +44,6 @@ type entry struct {
 	PublicKey  string            `json:"public_key,omitempty"`
 	Request    string            `json:"request,omitempty"`    // ID of the message (ur.execute) that carried the script
 	FeedSeq    int64             `json:"feed_seq,omitempty"`   // change feed position at which the install appeared
-	GiveUp     time.Time         `json:"give_up,omitzero"`     // deadline for the machine's reply to the script
 	Script     string            `json:"script,omitempty"`     // digest of the fetched script
 	CloudImage api.ImageRef      `json:"cloud_image,omitzero"` // see api.Install
 	Success    bool              `json:"success,omitempty"`

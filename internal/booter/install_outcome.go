@@ -22,14 +22,12 @@ func (i *installer) expectReply(e entry) {
 }
 
 // awaitReply waits in the background for the machine's reply to the setup script of journal entry
-// e, and records the outcome. It keeps waiting for up to an hour past the install's deadline, even
-// if the install is abandoned, because the machine must not get another script while this one runs.
+// e, and records the outcome. It stops waiting when the control plane no longer requests the install.
 func (i *installer) awaitReply(ctx context.Context, e entry) {
 	i.mu.Lock()
 	pending := i.awaited[e.ServerUUID]
 	i.mu.Unlock()
 	i.work.Go(func() {
-		timeout := time.After(e.GiveUp.Sub(i.o.Now()) + time.Hour)
 		defer pending.forget()
 		defer i.progress.deleteMachine(e.ServerUUID)
 		// Some agents never report progress. For them, log at least that the script is running.
@@ -38,11 +36,11 @@ func (i *installer) awaitReply(ctx context.Context, e entry) {
 		select {
 		case <-ctx.Done():
 		case <-pending.over:
-		case <-timeout:
 		case r := <-pending.answer:
 			noProgress.Stop()
+			o, success := parseOutcome(e.Attempt, r)
 			for n := 0; ; n++ {
-				err := i.handleReply(e, r)
+				err := i.recordOutcome(e, o, success)
 				if err == nil {
 					return
 				}
@@ -54,18 +52,6 @@ func (i *installer) awaitReply(ctx context.Context, e entry) {
 			}
 		}
 	})
-}
-
-// handleReply notes that the setup script of journal entry e has ended, and records its outcome.
-func (i *installer) handleReply(e entry, r busReply) error {
-	i.mu.Lock()
-	// The machine may have rebooted and be running another script, which must stay listed.
-	if i.running[e.ServerUUID].boot == bootID(e.Session, e.PublicKey) {
-		delete(i.running, e.ServerUUID)
-	}
-	i.mu.Unlock()
-	o, success := parseOutcome(e.Attempt, r)
-	return i.recordOutcome(e, o, success)
 }
 
 // recordFailure is like recordOutcome, for an install that failed without a reply from the machine.
@@ -106,17 +92,6 @@ func (i *installer) dropState(e entry) {
 		delete(i.bundles, uuid)
 	}
 	delete(i.attempts, uuid)
-}
-
-// abandon is like dropState, but keeps waiting for the reply to a script that was
-// already sent.
-func (i *installer) abandon(e entry) {
-	i.mu.Lock()
-	if _, sent := i.running[e.ServerUUID]; sent {
-		delete(i.awaited, e.ServerUUID) // so that dropState does not cancel the wait
-	}
-	i.mu.Unlock()
-	i.dropState(e)
 }
 
 // reportOutcome sends the outcome in journal entry e to the control plane, retrying until the

@@ -263,7 +263,7 @@ type installTest struct {
 	setUp      int64          // attempt whose credential is on the machine's pool
 	afterSetup int            // scripts that ran after the machine was set up
 	active     int            // setup scripts running now
-	concurrent int            // scripts that started while another was running
+	concurrent int            // scripts that were refused because another was running
 	cut        func()         // closes the machine's connection
 }
 
@@ -340,9 +340,12 @@ func (l *installTest) machine(ctx context.Context, script func(attempt int64) bu
 			if l.setUp != 0 {
 				l.afterSetup++
 			}
-			if l.active++; l.active > 1 {
+			if l.active > 0 { // every agent has such a lock
 				l.concurrent++
+				l.mu.Unlock()
+				return busclient.Reply{ExitStatus: 1, Stdout: setup.FailureLine("another setup is running") + "\n"}
 			}
+			l.active++
 			l.mu.Unlock()
 			time.Sleep(2 * time.Minute) // create the pool, in virtual time
 			r := script(attempt)

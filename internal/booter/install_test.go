@@ -19,7 +19,7 @@ func TestDecideTable(t *testing.T) {
 		return &api.Install{ServerUUID: uuidA, Attempt: attempt, Session: "s", Taken: taken, Deadline: noon.Add(time.Hour)}
 	}
 	at := func(s step) *entry {
-		return &entry{ServerUUID: uuidA, Attempt: 2, Step: s, At: noon, GiveUp: noon.Add(time.Hour)}
+		return &entry{ServerUUID: uuidA, Attempt: 2, Step: s, At: noon}
 	}
 	late := noon.Add(2 * time.Hour)
 	for _, c := range []struct {
@@ -31,7 +31,6 @@ func TestDecideTable(t *testing.T) {
 		{"approved, the machine is here", installState{install: install(2, false), alive: true}, actTake},
 		{"approved, the machine is gone", installState{install: install(2, false)}, actWait},
 		{"taken by another booter", installState{install: install(2, true), alive: true}, actWait},
-		{"approved, but an older script runs", installState{install: install(2, false), alive: true, running: true}, actFail},
 		{"taking, the answer was lost", installState{entry: at(stepTaking), install: install(2, true), alive: true}, actTake},
 		{"taking, restarted", installState{entry: at(stepTaking), install: install(2, false)}, actFail},
 		{"taking, voided", installState{entry: at(stepTaking), fresh: true, alive: true}, actForget},
@@ -40,11 +39,11 @@ func TestDecideTable(t *testing.T) {
 		{"taken, the machine is gone", installState{entry: at(stepTaken), install: install(2, true), hasBundle: true}, actFail},
 		{"taken, restarted", installState{entry: at(stepTaken), install: install(2, true), alive: true}, actFail},
 		{"taken, voided", installState{entry: at(stepTaken), fresh: true, alive: true, hasBundle: true}, actForget},
-		{"sent", installState{entry: at(stepSent), install: install(2, true), alive: true, running: true}, actWait},
+		{"sent", installState{entry: at(stepSent), install: install(2, true), alive: true}, actWait},
 		{"sent, the machine is gone", installState{entry: at(stepSent), install: install(2, true)}, actWait},
 		{"sent, proved by a refresh", installState{entry: at(stepSent), fresh: true}, actForget},
 		{"sent, the directory is old", installState{entry: at(stepSent)}, actWait},
-		{"sent, no answer in time", installState{entry: at(stepSent), install: install(2, true), now: late}, actFail},
+		{"sent, only the control plane gives up", installState{entry: at(stepSent), install: install(2, true), now: late}, actWait},
 		{"sent, approved anew", installState{entry: at(stepSent), install: install(3, false), alive: true}, actForget},
 		{"sent, an older install is shown", installState{entry: at(stepSent), install: install(1, false), fresh: true}, actWait},
 		{"outcome", installState{entry: at(stepOutcome), install: install(2, true)}, actReport},
@@ -71,12 +70,12 @@ func TestDecideInvariants(t *testing.T) {
 		for _, attempt := range []int64{0, 1, 2, 3} { // 0: no install
 			for bits := range 64 {
 				bit := func(i int) bool { return bools[bits>>i&1] }
-				s := installState{fresh: bit(0), alive: bit(1), hasBundle: bit(2), running: bit(3), now: noon}
+				s := installState{fresh: bit(0), alive: bit(1), hasBundle: bit(2), staging: bit(3), now: noon}
 				if bit(4) {
 					s.now = noon.Add(100 * time.Hour)
 				}
 				if st != "" {
-					s.entry = &entry{ServerUUID: uuidA, Attempt: 2, Step: st, At: noon, GiveUp: noon.Add(time.Hour)}
+					s.entry = &entry{ServerUUID: uuidA, Attempt: 2, Step: st, At: noon}
 				}
 				if attempt > 0 {
 					s.install = &api.Install{ServerUUID: uuidA, Attempt: attempt, Session: "s", Taken: bit(5)}
@@ -88,7 +87,7 @@ func TestDecideInvariants(t *testing.T) {
 				if a == actSend && (st != stepTaken || !s.alive || !s.hasBundle || over) {
 					t.Errorf("sends without permission: %s", where)
 				}
-				if a == actTake && (!s.alive || st != "" && (st != stepTaking || over) || st == "" && (attempt == 0 || s.install.Taken || s.running)) {
+				if a == actTake && (!s.alive || st != "" && (st != stepTaking || over) || st == "" && (attempt == 0 || s.install.Taken || s.staging)) {
 					t.Errorf("takes without permission: %s", where)
 				}
 				if (a == actFail) != (reason != "") {
@@ -100,10 +99,11 @@ func TestDecideInvariants(t *testing.T) {
 				if a == actForget && (st == "" || st == stepOutcome) {
 					t.Errorf("deletes an unreported entry: %s", where)
 				}
-				if st == stepSent && a != actWait && a != actFail && a != actForget {
+				if st == stepSent && a != actWait && a != actForget {
 					t.Errorf("repeats an action after sending: %s", where)
 				}
-				if bit(4) && st != "" && a == actWait {
+				awaitsReply := st == stepSent && !over // the control plane's deadline ends this wait
+				if bit(4) && st != "" && a == actWait && !awaitsReply {
 					t.Errorf("waits forever: %s", where)
 				}
 			}

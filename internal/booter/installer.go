@@ -1,7 +1,6 @@
 package booter
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -46,7 +45,6 @@ type installer struct {
 	mu       sync.Mutex
 	busy     map[string]bool            // machines with an action in progress
 	bundles  map[string]api.TakenBundle // credential bundles that were fetched but not yet sent
-	running  map[string]runningScript   // unanswered scripts, by machine UUID
 	attempts map[string]int             // failed attempts to fetch the credential bundle
 	awaited  map[string]pendingReply    // by machine UUID
 
@@ -85,7 +83,6 @@ func newInstaller(o installerOptions) (*installer, error) {
 		wakeup:   make(chan struct{}, 1),
 		busy:     map[string]bool{},
 		bundles:  map[string]api.TakenBundle{},
-		running:  map[string]runningScript{},
 		attempts: map[string]int{},
 		awaited:  map[string]pendingReply{},
 		progress: newProgressBuffer(),
@@ -102,17 +99,6 @@ func newInstaller(o installerOptions) (*installer, error) {
 	}
 	return i, nil
 }
-
-// A runningScript is a script in progress on a machine. This state is lost when the
-// booter restarts; the machine itself then refuses a concurrent second script.
-type runningScript struct {
-	boot string    // the bootID of the boot in which the script runs
-	end  time.Time // after this time, the script no longer counts as running
-}
-
-// bootID identifies one boot of a machine. It prefers the machine's per-boot public key, which survives
-// reconnects. Without a key, it uses session, the ID of the machine's connection to the booter.
-func bootID(session, publicKey string) string { return cmp.Or(publicKey, session) }
 
 // finishedMAC reports whether the machine with this MAC has finished an install that
 // the control plane may not have recorded yet. If so, a boot record in state enrolling
@@ -166,9 +152,6 @@ func (i *installer) reconcile(ctx context.Context) (next time.Duration, visited 
 	}
 	for _, e := range i.journal.allEntries() {
 		machines[e.ServerUUID] = true
-		if e.Step == stepSent { // wake up just after the deadline for the reply
-			next = min(next, max(time.Second, e.GiveUp.Sub(i.o.Now())+time.Second))
-		}
 	}
 	for uuid := range machines {
 		s := i.currentState(uuid)
@@ -196,15 +179,13 @@ func (i *installer) currentState(uuid string) installState {
 		session = s.install.Session
 	}
 	// Find out which machine, if any, is on the connection for which the install was approved.
-	connectedUUID, _, key, connected := i.o.Bus.Holder(session)
+	connectedUUID, _, _, connected := i.o.Bus.Holder(session)
 	s.staging = s.install != nil && s.install.CloudImage.Digest != "" && !i.o.IsInstallable(s.install.CloudImage.Digest)
 	s.alive = connected && api.SameUUID(connectedUUID, uuid)
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	bundle, ok := i.bundles[uuid]
 	s.hasBundle = ok && s.entry != nil && bundle.Attempt == s.entry.Attempt
-	script := i.running[uuid]
-	s.running = connected && script.boot == bootID(session, key) && s.now.Before(script.end)
 	return s
 }
 
@@ -240,7 +221,7 @@ func (i *installer) performAction(ctx context.Context, uuid string, s installSta
 	if s.entry != nil {
 		e = *s.entry
 	} else if in := s.install; in != nil {
-		e = entry{ServerUUID: uuid, Attempt: in.Attempt, Session: in.Session, FeedSeq: s.seq, GiveUp: in.Deadline, CloudImage: in.CloudImage}
+		e = entry{ServerUUID: uuid, Attempt: in.Attempt, Session: in.Session, FeedSeq: s.seq, CloudImage: in.CloudImage}
 		_, e.MAC, e.PublicKey, _ = i.o.Bus.Holder(in.Session)
 	}
 	switch a, reason := decideAction(s); a {
@@ -254,7 +235,7 @@ func (i *installer) performAction(ctx context.Context, uuid string, s installSta
 		return i.reportOutcome(ctx, e)
 	case actForget:
 		i.o.Log.Info("install removed from the journal", "machine", uuid, "attempt", e.Attempt, "step", string(e.Step))
-		i.abandon(e)
+		i.dropState(e)
 		return i.writeStep(&e, stepGone)
 	}
 	return nil
@@ -315,7 +296,7 @@ func (i *installer) takeBundle(ctx context.Context, e entry) error {
 // fetchBundle makes one call for an install's credential bundle. An unusable bundle is reported as a
 // CodeConflict error, so that takeBundle fails the install instead of retrying.
 func (i *installer) fetchBundle(ctx context.Context, e entry) (api.TakenBundle, error) {
-	b, err := i.o.Control.TakeBundle(ctx, e.ServerUUID, api.TakeRequest{Attempt: e.Attempt, Session: e.Session})
+	b, err := i.o.Control.TakeBundle(ctx, e.ServerUUID, api.TakeRequest{Attempt: e.Attempt, Session: e.Session, Capability: api.Capability})
 	if err != nil {
 		return b, err
 	}
@@ -334,14 +315,9 @@ func (i *installer) sendScript(ctx context.Context, e entry) error {
 	delete(i.bundles, e.ServerUUID)
 	i.mu.Unlock()
 	e.Request = newNonce()
-	// Replace the control plane's deadline with one from the local clock, because the clocks may differ.
-	e.GiveUp = i.o.Now().Add(api.SetupDeadline)
 	if err := i.writeStep(&e, stepSent); err != nil {
 		return err
 	}
-	i.mu.Lock()
-	i.running[e.ServerUUID] = runningScript{bootID(e.Session, e.PublicKey), e.GiveUp}
-	i.mu.Unlock()
 	i.expectReply(e)
 	i.awaitReply(ctx, e)
 	// Add the sending of the script to the install's progress before calling Send, because the machine
@@ -349,9 +325,6 @@ func (i *installer) sendScript(ctx context.Context, e entry) error {
 	i.addSentStep(e)
 	if err := i.o.Bus.Send(e.Session, e.Request, b.Script, b.Env); err != nil {
 		i.dropState(e)
-		i.mu.Lock()
-		delete(i.running, e.ServerUUID)
-		i.mu.Unlock()
 		return i.recordFailure(e, "cannot send the script; nothing was run on the machine: "+err.Error())
 	}
 	return nil

@@ -18,9 +18,12 @@ import (
 
 // newNetboot returns a client for the booter's endpoint at url.
 func newNetboot(url string) erasejob.Netboot {
-	// The client uses no proxy, because the booter identifies a machine by its source address.
-	direct := &http.Client{Transport: &http.Transport{IdleConnTimeout: 90 * time.Second}}
-	return erasejob.Netboot{HTTP: direct, URL: url, Interval: erasejob.DefaultInterval}
+	return erasejob.Netboot{HTTP: newBooterClient(), URL: url, Interval: erasejob.DefaultInterval}
+}
+
+// newBooterClient returns a client that uses no proxy, because the booter identifies a machine by its source address.
+func newBooterClient() *http.Client {
+	return &http.Client{Transport: &http.Transport{IdleConnTimeout: 90 * time.Second}}
 }
 
 // startedFile exists once an agent has started in this boot.

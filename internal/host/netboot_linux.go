@@ -225,6 +225,7 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 	f.PublicKey = setup.EncodePublicKey(public)
 	f.ZFS = machine.ZFS()
 	f.InstallArch = runtime.GOARCH
+	f.Capability = api.Capability
 	f.LocalBoot = machine.LocalBoot.SupportsLocalBoot()
 	if f.Disks, err = machine.Disks(); err != nil {
 		e.logf("cannot read the disks' contents, announcing only their sizes: %v", err)

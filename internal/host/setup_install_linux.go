@@ -59,7 +59,8 @@ var defaultLoaders = map[string]string{"amd64": `\EFI\BOOT\BOOTX64.EFI`, "arm64"
 // An imageInstaller implements agent.ImageDriver.
 type imageInstaller struct {
 	*linux.Machine
-	e *env
+	e   *env
+	ctx context.Context // ends the download of the image when the setup is canceled
 }
 
 var _ agent.ImageDriver = imageInstaller{}
@@ -80,7 +81,7 @@ func (m imageInstaller) CheckImage(i agent.Installation) error {
 			"or reformat this one",
 			i.Target.Path, i.Target.Describe(), size, sectorSize(i))
 	}
-	image, err := booterImage(i)
+	image, err := booterImage(m.ctx, i)
 	if err != nil {
 		return err
 	}
@@ -96,7 +97,7 @@ func (m imageInstaller) CheckImage(i agent.Installation) error {
 // WriteImage writes the image and its cloud-init seed to the target disk. It then tries to add a UEFI boot
 // entry for the disk, and to save the current time in the hardware clock.
 func (m imageInstaller) WriteImage(i agent.Installation) error {
-	image, err := booterImage(i)
+	image, err := booterImage(m.ctx, i)
 	if err != nil {
 		return err
 	}
@@ -173,7 +174,7 @@ func kernelArgs() (agent.Args, error) {
 }
 
 // booterImage returns the image as served by the booter that booted this machine.
-func booterImage(i agent.Installation) (diskimage.Image, error) {
+func booterImage(ctx context.Context, i agent.Installation) (diskimage.Image, error) {
 	args, err := kernelArgs()
 	if err != nil {
 		return diskimage.Image{}, err
@@ -184,7 +185,7 @@ func booterImage(i agent.Installation) (diskimage.Image, error) {
 		return diskimage.Image{}, errors.New("the kernel arguments have no muster.keys, so the booter's URL is unknown; " +
 			"upgrade the booter and reboot the machine")
 	}
-	open := func() (io.ReadCloser, error) { return diskimage.Download(url, downloadTimeout), nil }
+	open := func() (io.ReadCloser, error) { return diskimage.Download(ctx, url, downloadTimeout), nil }
 	return diskimage.Image{Open: open, SHA256: sum, RawSize: i.Disk.Size, SectorSize: sectorSize(i)}, nil
 }
 

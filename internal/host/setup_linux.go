@@ -7,9 +7,12 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/sys/ctxtime"
 	"muster.internal/internal/sys/flock"
 )
 
@@ -20,17 +23,22 @@ const keyFile = "key"
 // lockFile is locked while a setup runs.
 const lockFile = "setup.lock"
 
+// lockInterval is the time between two attempts to lock lockFile.
+const lockInterval = 200 * time.Millisecond
+
+var errSetupRunning = errors.New("another setup is running on this machine; wait for it to finish or reboot the machine, then approve again")
+
 // setupCommand runs the disk setup described by the environment. The last line of
 // standard output is the outcome. The exit status tells the calling process, which holds the machine's
 // connection to its booter, whether to reboot.
-func setupCommand(_ context.Context, e *env) error {
-	r := trySetup(e)
+func setupCommand(ctx context.Context, e *env) error {
+	r := trySetup(ctx, e)
 	fmt.Fprintln(e.out, r.Line)
 	return exitStatus(r.Exit)
 }
 
 // trySetup reads the setup order from the MUSTER_* environment variables, and carries it out.
-func trySetup(e *env) agent.Result {
+func trySetup(ctx context.Context, e *env) agent.Result {
 	m := e.linuxMachine()
 	vars := map[string]string{}
 	for _, v := range os.Environ() {
@@ -42,9 +50,25 @@ func trySetup(e *env) agent.Result {
 	if err != nil {
 		return agent.Failed(fmt.Errorf("cannot read the setup order: %w", err))
 	}
-	// The booter may deliver a second setup order during a setup. Without the lock, both setups would
-	// write to the same disks.
-	lock, err := lockSetup(filepath.Join(m.Run, lockFile))
+	var standing agent.StandingOrder
+	if order.Asks {
+		args, err := kernelArgs()
+		if err != nil {
+			return agent.Failed(err)
+		}
+		ctx, standing = busclient.FollowSetup(ctx, order, busclient.SetupOptions{
+			HTTP: newBooterClient(), URL: args.SetupURL(), Interval: busclient.SetupInterval, Log: func(text string) { e.logf("%s", text) },
+		})
+	}
+	// A canceled setup may not have reached its next safe point when the order of a new approval arrives.
+	lockPath := filepath.Join(m.Run, lockFile)
+	lock, err := lockSetup(lockPath)
+	if order.Asks && errors.Is(err, errSetupRunning) {
+		e.logf("waiting for an earlier setup to end; if it does not, restart the machine")
+		for errors.Is(err, errSetupRunning) && ctxtime.Sleep(ctx, lockInterval) == nil {
+			lock, err = lockSetup(lockPath)
+		}
+	}
 	if err != nil {
 		return agent.Failed(err)
 	}
@@ -57,7 +81,7 @@ func trySetup(e *env) agent.Result {
 		return agent.Failed(fmt.Errorf("this boot's key: %w", err))
 	}
 	logStep := func(p agent.Progress) { e.logf("%s", setup.StepLine(p.Step, p.Of, p.Name, p.Text)) }
-	r := agent.Setup(order, imageInstaller{m, e}, logStep)
+	r := agent.Setup(order, imageInstaller{m, e, ctx}, standing, logStep)
 	if r.OK {
 		e.logf("setup is complete; rebooting")
 	}
@@ -75,7 +99,7 @@ func lockSetup(name string) (*flock.Lock, error) {
 	}
 	l, err := flock.Take(f)
 	if errors.Is(err, flock.ErrHeld) {
-		err = errors.New("another setup is running on this machine; wait for it to finish or reboot the machine, then approve again")
+		err = errSetupRunning
 	}
 	return l, err
 }

@@ -180,6 +180,7 @@ func (m *Machine) Sysinfo(version string) json.RawMessage {
 	f := m.inventoryFacts()
 	f.Version = version
 	f.InstallArch = "amd64"
+	f.Capability = api.Capability
 	f.ZFS = &ZFS
 	if m.SecureBoot { // Secure Boot refuses to load the unsigned ZFS kernel modules
 		f.ZFS = &api.ZFSImplementation{Name: api.NoZFS}

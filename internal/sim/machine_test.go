@@ -62,7 +62,7 @@ func TestSetupCreatesNode(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", m.Name, err)
 		}
-		if r := agent.Setup(o, m.Driver(), ignoreProgress); !r.OK || r.Exit != setup.ExitReboot {
+		if r := agent.Setup(o, m.Driver(), nil, ignoreProgress); !r.OK || r.Exit != setup.ExitReboot {
 			t.Fatalf("%s: %s", m.Name, r.Line)
 		}
 		m = powerCycle(t, m)
@@ -102,7 +102,7 @@ func TestPowerCutAnywhere(t *testing.T) {
 			t.Fatal(err)
 		}
 		m.Faults.PowerCutAt = rapid.IntRange(1, 14).Draw(t, "cut at")
-		r := agent.Setup(o, m.Driver(), ignoreProgress)
+		r := agent.Setup(o, m.Driver(), nil, ignoreProgress)
 		if r.OK != m.On() {
 			t.Fatalf("setup result %q disagrees with power state %v", r.Line, m.On())
 		}
@@ -123,7 +123,7 @@ func TestPowerCutAnywhere(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if r := agent.Setup(o, m.Driver(), ignoreProgress); !r.OK {
+			if r := agent.Setup(o, m.Driver(), nil, ignoreProgress); !r.OK {
 				t.Fatalf("second attempt: %s", r.Line)
 			}
 			m = powerCycle(t, m)
@@ -155,7 +155,7 @@ func TestSetupRejectsFaults(t *testing.T) {
 		before := len(m.Pools)
 		c.fault(m)
 		before = max(before, len(m.Pools))
-		r := agent.Setup(o, m.Driver(), ignoreProgress)
+		r := agent.Setup(o, m.Driver(), nil, ignoreProgress)
 		if r.OK || !strings.Contains(r.Line, c.want) || len(m.Pools) != before {
 			t.Errorf("%s: %q, %d pools", c.name, r.Line, len(m.Pools))
 		}
@@ -171,7 +171,7 @@ func TestSetupWithSharedWWN(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if r := agent.Setup(o, m.Driver(), ignoreProgress); !r.OK {
+		if r := agent.Setup(o, m.Driver(), nil, ignoreProgress); !r.OK {
 			t.Fatal(r.Line)
 		}
 		disks, _ := m.Survey()
@@ -188,7 +188,7 @@ func TestLossyDiskLosesPool(t *testing.T) {
 		t.Fatal(err)
 	}
 	m.Faults.LossyDisk = m.Disks[1].Path
-	if r := agent.Setup(o, m.Driver(), ignoreProgress); !r.OK {
+	if r := agent.Setup(o, m.Driver(), nil, ignoreProgress); !r.OK {
 		t.Fatal(r.Line)
 	}
 	m = powerCycle(t, m)
@@ -204,7 +204,7 @@ func TestSetupRejectsSwappedDisk(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r := agent.Setup(o, m.Driver(), ignoreProgress); r.OK || !strings.Contains(r.Line, "is missing") {
+	if r := agent.Setup(o, m.Driver(), nil, ignoreProgress); r.OK || !strings.Contains(r.Line, "is missing") {
 		t.Error(r.Line)
 	}
 }

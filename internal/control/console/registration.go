@@ -5,6 +5,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -31,21 +32,33 @@ var registrationActions = []machineAction{
 			return nil
 		},
 	},
-	registrationTransition(
-		"cancel-setup", "Cancel setup", "cancel-setup",
-		lifecycle.CancelSetup,
-		"Canceled the setup of",
-		"The machine's key is revoked, and it needs a new approval. "+
-			"A setup script that has already started is not stopped and may still write to the disks, "+
-			"so reboot the machine before you approve it again.",
-	),
-	registrationTransition(
-		"registration-disable", "Disable", "disable",
-		lifecycle.Disable,
-		"Disabled",
-		"The machine's key is revoked at once. Its workloads keep running, but get no updates and lose their database grants. "+
-			"To return, the machine must register again.",
-	),
+	{
+		action:  action{ID: "cancel-setup", Label: "Cancel setup", Operation: api.OpTransitionRegistration, Destructive: true, DryRun: true},
+		Blocker: registrationAccepts(lifecycle.CancelSetup),
+		One:     buildCancelSetup,
+	},
+	{
+		action: action{
+			ID:          "registration-disable",
+			Label:       "Disable",
+			Operation:   api.OpTransitionRegistration,
+			Reason:      true,
+			Destructive: true,
+			DryRun:      true,
+		},
+		Blocker: registrationAccepts(lifecycle.Disable),
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			d.Text = "The machine's key is revoked at once. Its workloads keep running, but get no updates and lose their database grants. " +
+				"To return, the machine must register again."
+			d.Submit = "Revoke its key"
+			d.Command = command(verbCommand(lifecycle.Registrations, "disable", m.ServerUUID)...)
+			d.Done = "Disabled " + m.Name
+			d.Run = func(ctx context.Context) error {
+				return errorOf(r.api.TransitionRegistration(ctx, m.ServerUUID, lifecycle.Disable))
+			}
+			return nil
+		},
+	},
 	resetAction,
 	{
 		action: action{
@@ -128,32 +141,28 @@ var registrationActions = []machineAction{
 	},
 }
 
-// registrationTransition returns an action that sends lifecycle event e to a machine's registration. The
-// argument verb names the equivalent CLI subcommand. The success message is donePrefix followed by the
-// machine's name. The argument effect is the text of the dialog.
-func registrationTransition(id, label, verb string, e api.Event, donePrefix, effect string) machineAction {
-	return machineAction{
-		action: action{
-			ID:          id,
-			Label:       label,
-			Operation:   api.OpTransitionRegistration,
-			Reason:      e != lifecycle.CancelSetup,
-			Destructive: true,
-			DryRun:      true,
-		},
-		Blocker: registrationAccepts(e),
-		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			if e == lifecycle.Disable {
-				d.Submit = "Revoke its key"
-			}
-			if e == lifecycle.CancelSetup {
-				d.Title = "Cancel the setup of"
-			}
-			d.Text = effect
-			d.Command = command(verbCommand(lifecycle.Registrations, verb, m.ServerUUID)...)
-			d.Done = donePrefix + " " + m.Name
-			d.Run = func(ctx context.Context) error { return errorOf(r.api.TransitionRegistration(ctx, m.ServerUUID, e)) }
-			return nil
-		},
+// buildCancelSetup builds the dialog that cancels a setup. If the setup has begun by the time of the
+// cancellation, the dialog stays open and says what could no longer be stopped.
+func buildCancelSetup(r *request, d *dialog, m api.MachineDetail) error {
+	d.Title = "Cancel the setup of"
+	d.Text = "The machine's key is revoked, and it needs a new approval. Its disks stay unchanged, unless its setup has begun to write."
+	if unstoppable := explain.UnstoppableSetup(orZero(m.RegistrationRecord)); unstoppable != "" {
+		// This is a preview, because it changes by itself and must not make the submission fail.
+		d.Preview = []component{notice{Tone: display.Danger, Title: "The setup has begun", Text: sentence(unstoppable)}}
 	}
+	d.Command = command(verbCommand(lifecycle.Registrations, "cancel-setup", m.ServerUUID)...)
+	d.Run = func(ctx context.Context) error {
+		canceled, err := r.api.TransitionRegistration(ctx, m.ServerUUID, lifecycle.CancelSetup)
+		if err != nil {
+			return err
+		}
+		if canceled.SetupPermit == lifecycle.NoPermit {
+			d.Done = "Canceled the setup of " + m.Name
+			return nil
+		}
+		d.Done = "The setup of " + m.Name + " had already begun"
+		d.Result = []component{notice{Tone: display.Danger, Title: "Too late to save the disks", Text: sentence(canceled.LastSetupError)}}
+		return nil
+	}
+	return nil
 }

@@ -46,6 +46,7 @@ func bindOperations(a *API) {
 	bindReportBurnIn(a, api.OpReportBurnIn)
 	bindSessionChanged(a, api.OpSessionChanged)
 	bindTakeBundle(a, api.OpTakeBundle)
+	bindPermitSetup(a, api.OpPermitSetup)
 	bindSetupProgress(a, api.OpSetupProgress)
 	bindSetupComplete(a, api.OpSetupComplete)
 	bindSetupFailed(a, api.OpSetupFailed)
@@ -579,6 +580,16 @@ func bindTakeBundle(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.TakenBundle, error) {
 		return s.TakeBundle(ctx, in.ServerUUID, in.Body)
+	})
+}
+
+func bindPermitSetup(a *API, o *api.Operation) {
+	type input struct {
+		ServerUUID string `path:"uuid" maxLength:"64"`
+		Body       api.SetupPermitRequest
+	}
+	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
+		return s.PermitSetup(ctx, in.ServerUUID, in.Body)
 	})
 }
 

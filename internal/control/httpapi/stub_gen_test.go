@@ -151,6 +151,10 @@ func (stub stub) TakeBundle(ctx context.Context, serverUUID string, r api.TakeRe
 	return fakeResult[api.TakenBundle](stub.fake, "TakeBundle", serverUUID, r)
 }
 
+func (stub stub) PermitSetup(ctx context.Context, serverUUID string, r api.SetupPermitRequest) error {
+	return stub.fake.recordCall("PermitSetup", serverUUID, r)
+}
+
 func (stub stub) SetupProgress(ctx context.Context, serverUUID string, p api.SetupProgress) error {
 	return stub.fake.recordCall("SetupProgress", serverUUID, p)
 }

@@ -38,9 +38,11 @@ UPDATE registrations SET poll_hash = NULL, approved_at = NULL WHERE state = 'app
 	dropJoinKeysQuery    = db.Define("recovery/drop-join-keys", `DELETE FROM api_keys WHERE scope <> 'agent' AND scope = 'join'`)
 	dropSSOSessionsQuery = db.Define("recovery/drop-sso-sessions", `
 DELETE FROM tokens WHERE operator IN (SELECT name FROM operators WHERE issuer <> '')`)
+	// unstartedSetupsQuery selects the setups that have no permission to write. A lost change may have
+	// canceled such a setup, so it must not get the permission now.
 	unstartedSetupsQuery = db.Define("recovery/unstarted-setups", `
 SELECT server_uuid FROM registrations
-WHERE state = 'setting_up' AND bundle <> 'taken'
+WHERE state = 'setting_up' AND setup_permit = ''
 ORDER BY server_uuid`)
 
 	dropKeyQuery        = db.Define("recovery/drop-key", `DELETE FROM api_keys WHERE id = $1 AND server_uuid = ''`)

@@ -99,12 +99,10 @@ func voidOnOtherConnection(t *store.Tx, m *store.Machine, c api.SessionChange, e
 		reason = fmt.Sprintf("after the approval %s; an approval is valid for one connection only, "+
 			"and the machine reconnected from %s (NIC %s)", endReason, c.Source, c.MAC)
 		switch {
-		case r.BundleTaken && keyless:
+		case r.SetupPermit == lifecycle.NoPermit:
+			reason += "; nothing was written to its disks: approve again"
+		case keyless:
 			reason += ", while its setup may have been running: restart it and check its disks before you approve again"
-		case !r.BundleTaken && hasOtherKey && !keyless:
-			reason += ", after a reboot; nothing was run on it: check its disks and approve again"
-		case !r.BundleTaken:
-			reason += "; nothing was run on it: approve again"
 		default:
 			reason += ", after a reboot, while its setup may have been running: check its disks before you approve again"
 		}

@@ -3,6 +3,7 @@ package registration
 import (
 	"context"
 	"encoding/json"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -88,13 +89,8 @@ func (s *Service) Registration(ctx context.Context, serverUUID string) (api.Regi
 }
 
 // operatorEvents lists the lifecycle events that an operator can apply to a registration without
-// parameters. Each value is the reason that the registration shows afterwards, if any.
-var operatorEvents = map[api.Event]string{
-	lifecycle.Disable:      "",
-	lifecycle.FactoryReset: "",
-	lifecycle.Readmit:      "",
-	lifecycle.CancelSetup:  "the setup was canceled by an operator; it may have written to the planned disks, and may still be writing",
-}
+// parameters.
+var operatorEvents = []api.Event{lifecycle.Disable, lifecycle.FactoryReset, lifecycle.Readmit, lifecycle.CancelSetup}
 
 // TransitionRegistration applies an operator event that takes no parameters to a
 // registration.
@@ -103,8 +99,7 @@ func (op Operations) TransitionRegistration(ctx context.Context, serverUUID stri
 	if err != nil {
 		return api.Registration{}, err
 	}
-	reason, known := operatorEvents[e]
-	if !known {
+	if !slices.Contains(operatorEvents, e) {
 		return api.Registration{}, api.Problemf(api.CodeNotFound, "a registration has no event %s without parameters", e)
 	}
 	if e == lifecycle.Readmit {
@@ -133,12 +128,15 @@ func (op Operations) TransitionRegistration(ctx context.Context, serverUUID stri
 		switch e {
 		case lifecycle.FactoryReset:
 			err = FactoryReset(t, m, "")
+		case lifecycle.CancelSetup:
+			found, err = cancelSetup(t, m)
+			return err
 		case lifecycle.Readmit:
 			p := api.Problemf(api.CodeConflict, "cannot readmit machine %s: it is not expunged", m.UUID)
 			p.State = string(m.StoredState)
 			return p
 		default:
-			err = t.EndWithReason(m, e, lifecycle.Facts{}, reason)
+			err = t.EndWithReason(m, e, lifecycle.Facts{}, "")
 		}
 		if err != nil {
 			return err

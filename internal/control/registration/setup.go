@@ -47,6 +47,7 @@ func (op Operations) TakeBundle(ctx context.Context, serverUUID string, r api.Ta
 		order := setup.Order{
 			ServerUUID: uuid, Attempt: reg.SetupAttempt, Time: now,
 			Hostname: reg.DiskLayout.Hostname, Plan: *reg.DiskLayout, OtherURLs: others,
+			Asks: reg.SetupPermit != api.PermitUnasked,
 		}
 		return packBundle(order, setup.Bundle{
 			ServerUUID: uuid, Attempt: reg.SetupAttempt, Plan: reg.DiskLayout.Digest, ProofKey: secrets.ProofKey,
@@ -67,7 +68,12 @@ func (s *Service) IssueBundle(
 		if err != nil {
 			return err
 		}
+		asks, err := canAsk(t, m, q.Capability)
+		if err != nil {
+			return err
+		}
 		next, _, err := m.Transition(lifecycle.Take, lifecycle.Facts{
+			Asks:    asks,
 			Attempt: q.Attempt == m.Registration.SetupAttempt,
 			Session: q.Session != "" && q.Session == m.Registration.SetupSession,
 		})
@@ -81,12 +87,13 @@ func (s *Service) IssueBundle(
 		if secrets.UserData, err = t.UserData(m); err != nil {
 			return err
 		}
+		m.Registration.SetupPermit = next.Permit // the bundle tells the machine whether to ask
 		if taken, err = seal(m.Registration.Registration, m.Registration.SetupKey, secrets); err != nil {
 			return err
 		}
 		seq, err := t.Audit(string(lifecycle.Take), store.RegistrationSubject(m.UUID), db.Detail{
 			"operation_id": m.Registration.OperationID, "setup_attempt": m.Registration.SetupAttempt,
-			"api_key": m.Registration.BoundKeyID,
+			"api_key": m.Registration.BoundKeyID, "asks": asks,
 		})
 		if err != nil {
 			return err

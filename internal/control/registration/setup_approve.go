@@ -242,7 +242,7 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 	if err := store.CheckWork(t, m, work.Setup, "approve the setup of machine "+m.UUID); err != nil {
 		return grant, err
 	}
-	// Record the setup as begun right away, because the machine is connected and starts it at once.
+	// A burn-in must make way at once, because the setup checks that the disks are unused before it asks to write.
 	if err := t.BeginWork(m, work.Setup, "the machine's setup was approved"); err != nil {
 		return grant, err
 	}

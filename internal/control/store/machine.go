@@ -110,6 +110,7 @@ func (m *Machine) State() lifecycle.State {
 		Registration: m.StoredState,
 		Credential:   m.Registration.CredentialState,
 		Bundle:       m.Registration.BundleState,
+		Permit:       m.Registration.SetupPermit,
 		NodePolicy:   m.Node.Policy,
 		NodeState:    m.Node.State,
 	}
@@ -287,6 +288,7 @@ func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error
 	}
 	r.State, r.CredentialState, r.BundleState = next.Registration, next.Credential, next.Bundle
 	r.BundleTaken = r.BundleState == lifecycle.BundleTaken
+	r.SetupPermit = next.Permit
 	r.wasDisabled = next.Past == lifecycle.WasDisabled
 	if next.Code == lifecycle.NoCode {
 		r.CodeHash, r.ApprovalCodeExpires = nil, nil

@@ -22,7 +22,7 @@ const registrationColumns = `server_uuid, rev, state, enrollment_method, hostnam
  setup_attempt, setup_deadline, bundle, operation_id, last_setup_error, setup_session, setup_key, proof_hash,
  pi_name, pi_digest, disk_layout, surveyed_at, survey_session, disks,
  console_port, console_pin, conflicts, host_version, seq, was_disabled,
- session_booter, session_run, session_seq, disconnect_reason, survey_error, reported_hostname, warnings`
+ session_booter, session_run, session_seq, disconnect_reason, survey_error, reported_hostname, warnings, setup_permit`
 
 var (
 	getRegistrationQuery = db.Define("registrations/get", `SELECT `+registrationColumns+` FROM registrations WHERE server_uuid = $1`)
@@ -33,12 +33,12 @@ var (
 
 	addRegistrationQuery = db.Define("registrations/add", `
 INSERT INTO registrations (`+registrationColumns+`)
-VALUES (`+Placeholders(1, 51)+`)`)
+VALUES (`+Placeholders(1, 52)+`)`)
 
 	setRegistrationQuery = db.Define("registrations/set", `
 UPDATE registrations SET (`+strings.TrimPrefix(registrationColumns, "server_uuid, ")+`)
- = (`+Placeholders(2, 51)+`)
-WHERE server_uuid = $1 AND rev = $52 AND state = $53`)
+ = (`+Placeholders(2, 52)+`)
+WHERE server_uuid = $1 AND rev = $53 AND state = $54`)
 
 	dropRegistrationQuery = db.Define("registrations/drop", `DELETE FROM registrations WHERE server_uuid = $1 AND rev = $2 AND state = $3`)
 
@@ -113,7 +113,7 @@ func (r *Registration) rowValues() ([]any, error) {
 		r.SetupAttempt, r.SetupDeadline, string(r.BundleState), r.OperationID, r.LastSetupError, r.SetupSession, r.SetupKey, r.ProofHash,
 		image.Name, image.Digest, layout, r.SurveyedAt, r.SurveySession, text(r.Disks),
 		r.ConsolePort, r.ConsolePin, text(r.Conflicts), r.AgentVersion, r.Seq, r.wasDisabled,
-		r.Bus.Booter, r.Bus.Run, r.Bus.Seq, r.Bus.EndReason, r.SurveyError, r.ReportedHostname, text(r.Warnings),
+		r.Bus.Booter, r.Bus.Run, r.Bus.Seq, r.Bus.EndReason, r.SurveyError, r.ReportedHostname, text(r.Warnings), string(r.SetupPermit),
 	}, encodeErr
 }
 
@@ -135,7 +135,7 @@ func scanRegistration(scan db.Scan) (*Registration, error) {
 		&r.SetupAttempt, &r.SetupDeadline, &r.BundleState, &r.OperationID, &r.LastSetupError, &r.SetupSession, &r.SetupKey, &r.ProofHash,
 		&imageName, &imageDigest, db.JSON(&r.DiskLayout), &r.SurveyedAt, &r.SurveySession, db.JSON(&r.Disks),
 		&r.ConsolePort, &r.ConsolePin, db.JSON(&r.Conflicts), &r.AgentVersion, &r.Seq, &r.wasDisabled,
-		&r.Bus.Booter, &r.Bus.Run, &r.Bus.Seq, &r.Bus.EndReason, &r.SurveyError, &r.ReportedHostname, db.JSON(&r.Warnings),
+		&r.Bus.Booter, &r.Bus.Run, &r.Bus.Seq, &r.Bus.EndReason, &r.SurveyError, &r.ReportedHostname, db.JSON(&r.Warnings), &r.SetupPermit,
 	)
 	if err != nil {
 		return nil, fmt.Errorf("registration %s: %w", r.ServerUUID, err)

@@ -55,7 +55,7 @@ var declarations = map[Effect]string{
 
 		issue_token open_window expire_window use_up_window take_slot share unshare
 		expect change_expected remove_expected expected_matched
-		register approve deliver announce survey approve_setup take setup_complete refresh
+		register approve deliver announce survey approve_setup take permit_write permit_reboot setup_complete refresh
 		expire_code expire_registration conflict reconnected session_lost evidence hardware_changed
 		detect_conflict accept separate move_nic forget expire_conflict
 

@@ -130,6 +130,10 @@ const LocalBootPath = "local-boot"
 // is relative to the machine's URL.
 const ModePath = "mode"
 
+// SetupPath is the path at which a machine asks whether its setup may continue. It is relative to the
+// machine's URL.
+const SetupPath = "setup"
+
 // ErasurePath is the path at which a machine asks whether its disks are due to be erased. It is
 // relative to the machine's URL.
 const ErasurePath = "erasure"

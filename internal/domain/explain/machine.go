@@ -228,16 +228,21 @@ func (s *machineExplainer) describeAwaitingSetup(r *api.Registration) {
 }
 
 func (s *machineExplainer) describeSettingUp(r *api.Registration) {
-	if r.BundleTaken {
-		s.addWait("a booter has fetched the setup and may be writing to its disks; it is approved once it proves that setup completed")
-	} else {
+	cancelEffect := "cancels the approval, and leaves the disks unchanged"
+	switch {
+	case r.SetupPermit != lifecycle.NoPermit:
+		s.addWait("its setup has begun and may be writing to its disks; it is approved once it proves that setup completed")
+		cancelEffect = "cancels the approval, but " + UnstoppableSetup(*r)
+	case r.BundleTaken:
+		s.addWait("waiting for the machine to check its disks and ask for permission to write; nothing has been written yet")
+	default:
 		s.addWait("waiting for its booter to fetch the setup; nothing has been sent to the machine yet")
 	}
 	if r.SetupDeadline != nil {
 		s.addWait("if setup is not complete by %s, the approval expires and a new one is needed", formatTime(*r.SetupDeadline))
 	}
 	s.suggest("machine logs --setup --follow "+s.ID, "follows the setup")
-	s.suggestVerb("cancel-setup", "cancels the approval; a running script is not stopped")
+	s.suggestVerb("cancel-setup", cancelEffect)
 }
 
 func (s *machineExplainer) describeDisabled(r *api.Registration) {

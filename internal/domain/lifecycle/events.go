@@ -40,6 +40,8 @@ const (
 	Survey        api.Event = "survey"
 	ApproveSetup  api.Event = "approve_setup"
 	Take          api.Event = "take"
+	PermitWrite   api.Event = "permit_write"
+	PermitReboot  api.Event = "permit_reboot"
 	SetupComplete api.Event = "setup_complete"
 	SetupFailed   api.Event = "setup_failed"
 	Void          api.Event = "void"
@@ -116,13 +118,15 @@ func allEvents() []Info {
 			"destroy the data on the planned disks and install the machine"},
 		{Take, Booter, Registrations, "registration", "",
 			"fetch the credential bundle for the boot bus session that the approval is bound to"},
+		{PermitWrite, Booter, Registrations, "permit", "", "allow the machine its first write to a disk, which begins the setup"},
+		{PermitReboot, Booter, Registrations, "permit", "", "allow the machine to reboot at the end of its setup"},
 		{SetupComplete, Booter, Registrations, "registration", "", "report a successful install, with proof"},
 		{SetupFailed, Booter, Registrations, "registration", "", "report a failed install and its reason"},
 		{Void, Control, Registrations, "registration", "",
 			"cancel a setup approval because another boot bus connection claims the machine's name, " +
 				"or its session ended before the credential bundle was fetched"},
 		{CancelSetup, Operator, Registrations, "registration", "cancel-setup",
-			"cancel the running setup and revoke its key"},
+			"cancel the setup and revoke its key; the disks stay unchanged unless it has a permit"},
 		{Expire, Clock, Registrations, "registration", "", "cancel a setup that did not report in time"},
 		{Refresh, Host, Registrations, "registration", "", "the installed machine reports in with its agent key"},
 		{Disable, Operator, Registrations, "registration", "disable", "take the machine out of service and revoke its key"},

@@ -14,6 +14,7 @@ type Facts struct {
 	SessionOver         bool // the machine's connection to the booter for which the setup was approved has ended
 	OtherSession        bool // a second connection to the booter has used, or tried to use, this machine's name
 	OtherKey            bool // a second connection under this machine's name did not show the approved public key
+	Asks                bool // the machine and its booter can ask for permission before each step of a setup that cannot be undone
 	Proof               bool // the proof of success in the setup's final output line is valid
 	Surveyed            bool // the disks were inspected over the connection to the booter on which the machine announced itself
 	PlanSeen            bool // the setup plan has the same digest as the plan that the operator reviewed
@@ -129,6 +130,10 @@ var (
 		"the boot bus session matches",
 		"the boot bus session does not match",
 		func(f *Facts) *bool { return &f.Session })
+	asks = callerFact("asks",
+		"the machine and its booter can ask for permission",
+		"the machine or its booter cannot ask for permission",
+		func(f *Facts) *bool { return &f.Asks })
 	sessionAlive = callerFact("session alive",
 		"the machine is connected to the boot bus",
 		"the machine is no longer connected to the boot bus",
@@ -394,7 +399,7 @@ var (
 // all returns a pointer to every field of Facts.
 func (f *Facts) all() []*bool {
 	return []*bool{
-		&f.Attempt, &f.Session, &f.SessionAlive, &f.SessionOver, &f.OtherSession, &f.OtherKey, &f.Proof,
+		&f.Attempt, &f.Session, &f.SessionAlive, &f.SessionOver, &f.OtherSession, &f.OtherKey, &f.Asks, &f.Proof,
 		&f.Surveyed, &f.PlanSeen, &f.Layout, &f.Confirmed, &f.EnrollmentImage, &f.Code, &f.SameMachine,
 		&f.Overdue, &f.WindowOpen, &f.Admitted, &f.TokenValid, &f.MayReplace,
 		&f.InheritsRemoval, &f.InheritsQuiesce, &f.InheritsNoProvision,

@@ -20,6 +20,8 @@ var postconditions = map[api.Event]func(s *State, m int) bool{
 	Survey:             registered(api.AwaitingSetup),
 	ApproveSetup:       registered(api.SettingUp),
 	Take:               func(s *State, _ int) bool { return s.Bundle == BundleTaken && s.Credential == Live },
+	PermitWrite:        func(s *State, _ int) bool { return among(s.Permit, api.PermitWrite, api.PermitReboot) },
+	PermitReboot:       func(s *State, _ int) bool { return s.Permit == api.PermitReboot },
 	SetupComplete:      registered(api.Approved),
 	Refresh:            registered(api.Approved),
 	SetupFailed:        registered(api.AwaitingSetup),
@@ -117,7 +119,7 @@ var mayRaise = map[Actor][]api.Event{
 	Anonymous: {Register},
 	Poller:    {Deliver},
 	Redeemer:  {Redeem, Supersede, TakeOver},
-	Booter:    {Announce, Survey, Take, SetupComplete, SetupFailed, Sight},
+	Booter:    {Announce, Survey, Take, PermitWrite, PermitReboot, SetupComplete, SetupFailed, Sight},
 	Host:      {Refresh},
 	Clock:     {Expire, ExpireCode, ExpireKey, ExpireProbe, ExpireRescue, ExpireConflict, ExpireRecord, ExpireRegistration},
 	Control:   {Void, Admit, StartProbe, Dismiss, Confirm, Quiesced, Resumed, DecommissionNode, DecommissionDisk, DetectConflict},
@@ -127,7 +129,8 @@ var mayRaise = map[Actor][]api.Event{
 // facts.
 var repeatable = []api.Event{CancelSetup, Disable, Delete, SetRecord, Enroll, Decommission, Reactivate,
 	RescueOn, RescueOff, Pin, Unpin, NoProvision, Quiesce, Resume, GracefulRemove, Expunge, AdoptDisk, RemoveDisk, KeepDisk, ExpungeDisk,
-	Announce, Sight, SetupComplete, SetupFailed, Admit, StartProbe, Dismiss, DecommissionNode, DecommissionDisk, Confirm, Quiesced, Resumed}
+	Announce, Sight, PermitWrite, PermitReboot,
+	SetupComplete, SetupFailed, Admit, StartProbe, Dismiss, DecommissionNode, DecommissionDisk, Confirm, Quiesced, Resumed}
 
 // already reports whether the step was an idempotent repeat.
 func (s *step) already() bool {

@@ -20,6 +20,25 @@ var machineSteps = []stepInvariant{
 		taken := s.old.Bundle != BundleTaken && s.next.Bundle == BundleTaken
 		return (taken || s.e == Take) && !(taken && s.e == Take && s.info.By == Booter && s.old.Bundle == BundleReady && s.f.Attempt && s.f.Session)
 	}},
+	{"a permit is given only to the approved attempt", func(s *step) bool {
+		return s.is(PermitWrite, PermitReboot) && !s.f.Attempt
+	}},
+	{"a setup that asks may write and then reboot, and gets each permit only by asking", func(s *step) bool {
+		switch {
+		case s.next.Permit == s.old.Permit:
+			return false
+		case s.next.Permit == api.PermitWrite:
+			return s.e != PermitWrite || s.old.Permit != NoPermit
+		case s.next.Permit == api.PermitReboot:
+			return s.e != PermitReboot || s.old.Permit != api.PermitWrite
+		case s.next.Permit == api.PermitUnasked:
+			return s.e != Take
+		}
+		return !s.leaves(api.SettingUp)
+	}},
+	{"handing out a setup begins it exactly if the machine cannot ask", func(s *step) bool {
+		return s.e == Take && (s.next.Permit == api.PermitUnasked) == s.f.Asks
+	}},
 	{"a key becomes active only on delivery: by bundle, poll or token", func(s *step) bool {
 		return s.old.Credential != Live && s.next.Credential == Live && !s.is(Take, Deliver, Redeem, TakeOver)
 	}},

@@ -28,6 +28,12 @@ var possible = []stepInvariant{
 	{"an approved bundle can be taken", func(s *step) bool {
 		return s.e == Take && s.old.Bundle == BundleReady && s.f.Attempt && s.f.Session
 	}},
+	{"a setup that asks is permitted to write, however often it asks", func(s *step) bool {
+		return s.e == PermitWrite && s.f.Attempt && s.old.Bundle == BundleTaken && s.old.Permit != api.PermitUnasked
+	}},
+	{"a setup that may write is permitted to reboot, however often it asks", func(s *step) bool {
+		return s.e == PermitReboot && s.f.Attempt && among(s.old.Permit, api.PermitWrite, api.PermitReboot)
+	}},
 	{"a proved setup is complete", func(s *step) bool {
 		return s.e == SetupComplete && s.f.Attempt && s.f.Proof && (s.old.Bundle == BundleTaken || s.old.Registration == api.Approved)
 	}},

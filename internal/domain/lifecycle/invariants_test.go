@@ -74,6 +74,9 @@ var states = []stateInvariant{
 	{"a key is reserved exactly while a bundle is ready", func(s *State) bool {
 		return (s.Credential == Reserved) != (s.Bundle == BundleReady)
 	}},
+	{"a permit ends with its setup, so no later approval inherits it", func(s *State) bool {
+		return s.Permit != NoPermit && s.Bundle != BundleTaken
+	}},
 	{"a bundle exists exactly while a machine is being set up", func(s *State) bool {
 		return (s.Bundle != NoBundle) != (s.Registration == api.SettingUp)
 	}},

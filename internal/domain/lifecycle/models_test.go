@@ -20,7 +20,7 @@ var (
 	ownRecord  = []api.Event{RescueOn, RescueOff, ExpireRescue, Pin, Unpin, SetRecord, StartProbe, Dismiss, ExpireProbe, Enroll}
 	ownDisk    = []api.Event{RemoveDisk, KeepDisk, DecommissionDisk, AdoptDisk, ExpungeDisk}
 	ownNode    = []api.Event{NoProvision, Quiesce, Resume, Quiesced, Resumed, Confirm}
-	ownMachine = []api.Event{Survey, ExpireCode, ExpireKey, Deliver, CancelSetup, SetupFailed, Void}
+	ownMachine = []api.Event{Survey, ExpireCode, ExpireKey, Deliver, PermitWrite, PermitReboot, CancelSetup, SetupFailed, Void}
 )
 
 // records returns states with an unseen record, and with another machine's record in

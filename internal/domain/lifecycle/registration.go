@@ -15,7 +15,7 @@ const (
 const none api.RegistrationState = NoRegistration
 
 // defineRegistrationLifecycles returns the registration lifecycle and those that depend on it:
-// approval code, credential, credential bundle, pinned image, tombstone, and whether the
+// approval code, credential, credential bundle, permit, pinned image, tombstone, and whether the
 // machine was ever disabled.
 func defineRegistrationLifecycles() []*lifecycle {
 	const (
@@ -38,7 +38,7 @@ func defineRegistrationLifecycles() []*lifecycle {
 				{State: awaiting, Doc: "a bare machine announced itself; it has no credential and is waiting for setup approval",
 					End: &stateExit[api.RegistrationState]{
 						After: UnapprovedDeadline, Raises: ExpireRegistration, LeadsTo: none, OperatorExit: Delete, Unless: hasJoined}},
-				{State: settingUp, Doc: "an operator approved the destructive install, which is now running",
+				{State: settingUp, Doc: "an operator approved the destructive install, which has not ended",
 					End: &stateExit[api.RegistrationState]{
 						After: api.SetupDeadline, Raises: Expire, LeadsTo: awaiting, OperatorExit: CancelSetup}},
 				{State: approved, Doc: "a member of the fleet"},
@@ -94,7 +94,7 @@ func defineRegistrationLifecycles() []*lifecycle {
 				{On: DecommissionNode, From: in(pending, approved, disabled), To: disabled,
 					Doc: "it may register again, as a new node"},
 			}...)),
-		defineCode(), defineCredential(), defineBundle(), definePinnedImage(), defineTombstone(), definePast(),
+		defineCode(), defineCredential(), defineBundle(), definePermit(), definePinnedImage(), defineTombstone(), definePast(),
 	}
 }
 
@@ -182,6 +182,34 @@ func defineBundle() *lifecycle {
 			{On: Void, From: in(BundleReady, BundleTaken), To: NoBundle},
 			{On: Expire, From: in(BundleReady, BundleTaken), To: NoBundle},
 			{On: CancelSetup, From: in(BundleReady, BundleTaken), To: NoBundle},
+		})
+}
+
+func definePermit() *lifecycle {
+	type R = row[api.SetupPermit]
+	const write, reboot, unasked = api.PermitWrite, api.PermitReboot, api.PermitUnasked
+	anyState := in(NoPermit, write, reboot, unasked)
+	return define("permit", "the steps that cannot be undone which a setup has been allowed to take", perMachine,
+		func(s *State, _ int) *api.SetupPermit { return &s.Permit },
+		[]stateDef[api.SetupPermit]{
+			{State: NoPermit, Doc: "no setup has begun; the disks are unchanged"},
+			{State: write, Doc: "the machine may write to the approved disks"},
+			{State: reboot, Doc: "the machine has written its disks, and may reboot"},
+			{State: unasked, Doc: "the setup was handed to a machine that cannot ask, and cannot be stopped"},
+		},
+		[]R{
+			{On: Take, From: in(NoPermit), When: all(asks), Stay: true},
+			{On: Take, From: in(NoPermit), When: all(not(asks)), To: unasked},
+			{On: PermitWrite, From: in(NoPermit), Needs: all(bundleTaken, attempt), To: write},
+			{On: PermitWrite, From: in(write, reboot), Needs: all(attempt), Already: true},
+			{On: PermitReboot, From: in(write), Needs: all(attempt), To: reboot},
+			{On: PermitReboot, From: in(reboot), Needs: all(attempt), Already: true},
+			{On: SetupComplete, From: anyState, To: NoPermit},
+			{On: Refresh, From: anyState, To: NoPermit},
+			{On: SetupFailed, From: anyState, To: NoPermit},
+			{On: Void, From: anyState, To: NoPermit},
+			{On: Expire, From: anyState, To: NoPermit},
+			{On: CancelSetup, From: anyState, To: NoPermit},
 		})
 }
 

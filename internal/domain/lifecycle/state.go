@@ -22,6 +22,7 @@ type State struct {
 	Code         Code
 	Credential   Credential
 	Bundle       Bundle
+	Permit       api.SetupPermit
 	Image        Image
 	Tombstone    Tombstone
 	Machine      api.MachineState
@@ -55,6 +56,7 @@ type Disk struct {
 // The empty state of each lifecycle means that the object does not exist.
 const (
 	NoRegistration api.RegistrationState = ""
+	NoPermit       api.SetupPermit       = ""
 	NoNode         api.NodeState         = ""
 	NoPolicy       api.NodePolicy        = ""
 	Unseen         api.BootState         = ""
@@ -155,6 +157,7 @@ type core struct {
 	code         Code
 	credential   Credential
 	bundle       Bundle
+	permit       api.SetupPermit
 	image        Image
 	tombstone    Tombstone
 	past         Past
@@ -164,7 +167,7 @@ type core struct {
 }
 
 func (s State) core() core {
-	return core{s.Registration, s.Code, s.Credential, s.Bundle, s.Image, s.Tombstone, s.Past, s.Machine, s.NodePolicy, s.NodeState}
+	return core{s.Registration, s.Code, s.Credential, s.Bundle, s.Permit, s.Image, s.Tombstone, s.Past, s.Machine, s.NodePolicy, s.NodeState}
 }
 
 func (s State) clone() State {

@@ -143,6 +143,9 @@ func parseUnixTime(s string) (time.Time, bool) {
 // ErasureURL returns the URL at which the machine asks the booter about its erasure, or "" if unknown.
 func (a Args) ErasureURL() string { return a.booterURL("erasure") }
 
+// SetupURL returns the URL at which the machine asks the booter about its running setup, or "" if unknown.
+func (a Args) SetupURL() string { return a.booterURL("setup") }
+
 // ModeURL returns the URL at which the machine asks the booter for the mode of its next network boot,
 // or "" if unknown.
 func (a Args) ModeURL() string { return a.booterURL("mode") }

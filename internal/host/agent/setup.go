@@ -28,15 +28,25 @@ type Result struct {
 	OK   bool
 }
 
+// A StandingOrder tells a running setup whether the control plane still wants it.
+type StandingOrder interface {
+	// Err returns an error once the setup is known to have been canceled. It does not wait.
+	Err() error
+	// AwaitPermit asks for permission to take a step that cannot be undone, and waits for the answer. It
+	// returns nil only if the permission was given. The ticket identifies the approval.
+	AwaitPermit(permit api.SetupPermit, ticket string) error
+}
+
 // A setupJob holds the state of one setup.
 type setupJob struct {
 	SetupDriver
-	order   setup.Order
-	bundle  setup.Bundle
-	plan    api.SetupPlan // the plan with the disks' current paths
-	cleared []api.Disk    // other disks whose signatures are erased, with their current paths
-	oldPool *Pool         // this machine's existing pool, to be replaced
-	built   bool          // the new pool exists and is open
+	order    setup.Order
+	standing StandingOrder
+	bundle   setup.Bundle
+	plan     api.SetupPlan // the plan with the disks' current paths
+	cleared  []api.Disk    // other disks whose signatures are erased, with their current paths
+	oldPool  *Pool         // this machine's existing pool, to be replaced
+	built    bool          // the new pool exists and is open
 }
 
 // A setupStep is one step of a setup. text is shown on the console.
@@ -45,40 +55,47 @@ type setupStep struct {
 	do         func(*setupJob) error
 }
 
-// oldPoolStep names the step that is skipped unless checkPools has found an existing pool of this machine.
-const oldPoolStep = "old-pool"
+// These steps are skipped in some setups; see setupJob.skips.
+var (
+	oldPoolStep   = setupStep{"old-pool", "removing this machine's previous pool", (*setupJob).destroyOldPool}
+	askWriteStep  = setupStep{"ask-write", "waiting for permission to write to the disks", awaitPermit(api.PermitWrite)}
+	askRebootStep = setupStep{"ask-reboot", "waiting for permission to reboot", awaitPermit(api.PermitReboot)}
+)
 
-// setupSteps lists the steps in order. Every check comes before the first destructive
-// step, and the credential is written last.
+// setupSteps lists the steps in order. Every check comes before askWriteStep, every write to a disk comes
+// after it, and the credential is written last.
 var setupSteps = []setupStep{
 	{"clock", "setting the clock", (*setupJob).setClock},
 	{"bundle", "opening the setup bundle", (*setupJob).openBundle},
 	{"disks", "comparing the disks with the approved plan", (*setupJob).verifyDisks},
 	{"pools", "looking for existing pools", (*setupJob).checkPools},
 	{"dry-run", "checking that the pool can be built", func(j *setupJob) error { return j.DryRun(j.plan) }},
-	{oldPoolStep, "removing this machine's previous pool", (*setupJob).destroyOldPool},
+	askWriteStep,
+	oldPoolStep,
 	{"wipe", "clearing the planned disks", func(j *setupJob) error { return j.Wipe(j.plan) }},
 	{"build", "building the pool", (*setupJob).buildPool},
 	{"stamp", "stamping the pool", func(j *setupJob) error { return j.Stamp(j.plan) }},
 	{"credential", "storing the credential", (*setupJob).storeCredential},
-	{"close", "closing the pool", func(j *setupJob) error { return j.Export(j.plan) }},
+	{"close", "closing the pool", (*setupJob).closePool},
+	askRebootStep,
 }
 
 // Setup carries out an approved disk setup, or rejects it if it does not fit the machine. It builds the
 // storage pool or installs a cloud image, and stores the node's credential. It calls progress before
 // each step. After a power loss at any point, the machine either boots as a node or can be approved again.
-func Setup(order setup.Order, driver SetupDriver, progress func(Progress)) Result {
-	j := &setupJob{SetupDriver: driver, order: order}
+// A canceled setup can therefore end before any step. standing may be nil unless order.Asks is set.
+func Setup(order setup.Order, driver SetupDriver, standing StandingOrder, progress func(Progress)) Result {
+	j := &setupJob{SetupDriver: driver, order: order, standing: standing}
 	steps := setupSteps
 	if order.Plan.Install != nil {
 		steps = installSteps
 	}
 	for i, s := range steps {
-		if s.name == oldPoolStep && j.oldPool == nil {
+		if j.skips(s) {
 			continue
 		}
 		progress(Progress{Step: i + 1, Of: len(steps), Name: s.name, Text: s.text})
-		if err := s.do(j); err != nil {
+		if err := j.run(s); err != nil {
 			if j.built { // close the pool so that a later disk survey can read its contents
 				err = errors.Join(err, j.Export(j.plan))
 			}
@@ -90,6 +107,30 @@ func Setup(order setup.Order, driver SetupDriver, progress func(Progress)) Resul
 		Exit: setup.ExitReboot,
 		OK:   true,
 	}
+}
+
+func (j *setupJob) skips(s setupStep) bool {
+	switch s.name {
+	case oldPoolStep.name:
+		return j.oldPool == nil
+	case askWriteStep.name, askRebootStep.name:
+		return !j.order.Asks
+	}
+	return false
+}
+
+// run carries out a step, unless the setup has been canceled.
+func (j *setupJob) run(s setupStep) error {
+	if j.standing != nil {
+		if err := j.standing.Err(); err != nil {
+			return err
+		}
+	}
+	return s.do(j)
+}
+
+func awaitPermit(permit api.SetupPermit) func(*setupJob) error {
+	return func(j *setupJob) error { return j.standing.AwaitPermit(permit, j.bundle.Ticket()) }
 }
 
 // Failed returns the result of a setup that failed with err.
@@ -244,6 +285,12 @@ func (j *setupJob) destroyOldPool() error { return j.Destroy(*j.oldPool) }
 func (j *setupJob) buildPool() error {
 	err := j.Create(j.plan)
 	j.built = err == nil
+	return err
+}
+
+func (j *setupJob) closePool() error {
+	err := j.Export(j.plan)
+	j.built = err != nil
 	return err
 }
 

@@ -36,9 +36,11 @@ var installSteps = []setupStep{
 	{"disks", "comparing the disks with the approved plan", (*setupJob).verifyDisks},
 	{"pools", "looking for existing pools", (*setupJob).checkPools},
 	{"dry-run", "checking that the image can be installed", (*setupJob).checkImage},
-	{oldPoolStep, "removing this machine's previous pool", (*setupJob).destroyOldPool},
+	askWriteStep,
+	oldPoolStep,
 	{"wipe", "clearing the planned disks", (*setupJob).wipeForImage},
 	{"image", "writing the image", func(j *setupJob) error { return j.SetupDriver.(ImageDriver).WriteImage(j.installation()) }},
+	askRebootStep,
 }
 
 // wipedDisks returns all disks that an installation wipes. The system disk comes last, so that a failure

@@ -57,7 +57,7 @@ func runSetup(m *machine, o setup.Order) (r agent.Result, output []string, cut b
 			cut = true
 		}
 	}()
-	r = agent.Setup(o, m, func(p agent.Progress) { output = append(output, fmt.Sprintf("%d/%d %s", p.Step, p.Of, p.Text)) })
+	r = agent.Setup(o, m, nil, func(p agent.Progress) { output = append(output, fmt.Sprintf("%d/%d %s", p.Step, p.Of, p.Text)) })
 	return r, output, false
 }
 
@@ -78,7 +78,7 @@ func TestSetup(t *testing.T) {
 	if want := []string{"clock", "wipe /dev/vdb", "wipe /dev/vdc", "create", "mark", "stamp", "credential", "export"}; !reflect.DeepEqual(m.log, want) {
 		t.Errorf("effects %q, want %q", m.log, want)
 	}
-	if len(output) != 10 || strings.Contains(strings.Join(output, " "), "previous pool") || output[0] != "1/11 setting the clock" {
+	if len(output) != 10 || strings.Contains(strings.Join(output, " "), "previous pool") || output[0] != "1/13 setting the clock" {
 		t.Errorf("progress %q", output)
 	}
 	if m.clock.Before(o.Time) {

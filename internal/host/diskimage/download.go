@@ -24,9 +24,9 @@ type download struct {
 }
 
 // Download returns a reader for the file at url. The booter that serves the file may restart, so a read
-// fails only after no data has arrived for the duration of timeout.
-func Download(url string, timeout time.Duration) io.ReadCloser {
-	ctx, cancel := context.WithCancel(context.Background())
+// fails only after no data has arrived for the duration of timeout, or when ctx ends.
+func Download(ctx context.Context, url string, timeout time.Duration) io.ReadCloser {
+	ctx, cancel := context.WithCancel(ctx)
 	return &download{ctx: ctx, cancel: cancel, url: url, timeout: timeout}
 }
 
@@ -50,8 +50,11 @@ func (d *download) Read(p []byte) (int, error) {
 		if n > 0 {
 			return n, nil
 		}
-		if time.Now().After(deadline) || ctxtime.Sleep(d.ctx, d.timeout/100) != nil {
+		if time.Now().After(deadline) {
 			return 0, fmt.Errorf("no data from the booter for %s: %w", d.timeout, err)
+		}
+		if ctxtime.Sleep(d.ctx, d.timeout/100) != nil {
+			return 0, context.Cause(d.ctx)
 		}
 	}
 }

@@ -257,10 +257,10 @@ func TestDownloadResumes(t *testing.T) {
 		}
 	}))
 	defer s.Close()
-	if got, err := io.ReadAll(Download(s.URL, 20*time.Second)); string(got) != content || err != nil {
+	if got, err := io.ReadAll(Download(t.Context(), s.URL, 20*time.Second)); string(got) != content || err != nil {
 		t.Errorf("read %q, %v", got, err)
 	}
-	if _, err := io.ReadAll(Download(s.URL+"/missing", 20*time.Millisecond)); err == nil || !strings.Contains(err.Error(), "no data from the booter for 20ms") {
+	if _, err := io.ReadAll(Download(t.Context(), s.URL+"/missing", 20*time.Millisecond)); err == nil || !strings.Contains(err.Error(), "no data from the booter for 20ms") {
 		t.Errorf("error = %v", err)
 	}
 }

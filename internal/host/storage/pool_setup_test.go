@@ -91,7 +91,7 @@ func testPoolLifecycle(t *testing.T, l *testMachine, public []byte, kind api.Poo
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r := agent.Setup(o, l, quiet); !r.OK {
+	if r := agent.Setup(o, l, nil, quiet); !r.OK {
 		t.Fatal(r.Line)
 	}
 	start := func() agent.Boot {
@@ -129,10 +129,10 @@ func testPoolLifecycle(t *testing.T, l *testMachine, public []byte, kind api.Poo
 	if o, err = approve(t, l, public, q); err != nil {
 		t.Fatal(err)
 	}
-	if r := agent.Setup(o, l, quiet); !r.OK {
+	if r := agent.Setup(o, l, nil, quiet); !r.OK {
 		t.Fatal(r.Line)
 	}
-	if r := agent.Setup(o, l, quiet); r.OK || !strings.Contains(r.Line, "differ from the approved plan") {
+	if r := agent.Setup(o, l, nil, quiet); r.OK || !strings.Contains(r.Line, "differ from the approved plan") {
 		t.Errorf("the same order twice: %+v", r)
 	}
 	b = start()

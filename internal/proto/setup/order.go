@@ -23,6 +23,7 @@ const (
 	EnvPlan       = "MUSTER_PLAN"
 	EnvBundle     = "MUSTER_BUNDLE"
 	EnvOtherURLs  = "MUSTER_OTHER_URLS" // optional
+	EnvAsks       = "MUSTER_ASKS"       // optional
 )
 
 // maxEnv limits the size of one variable, because Linux rejects argument strings of 128
@@ -46,6 +47,9 @@ type Order struct {
 	// bundle, which is safe because a machine trusts a replica only if its certificate is from the
 	// CA in the bundle.
 	OtherURLs []string
+	// Asks is set if the machine must ask for permission before each step that cannot be undone. It is
+	// not set if the booter is too old to pass the question on.
+	Asks bool
 }
 
 // Env encodes the setup parameters as environment variables. It applies the validation
@@ -65,6 +69,9 @@ func (o Order) Env() (map[string]string, error) {
 	}
 	if len(o.OtherURLs) > 0 {
 		env[EnvOtherURLs] = strings.Join(o.OtherURLs, " ")
+	}
+	if o.Asks {
+		env[EnvAsks] = "1"
 	}
 	if _, err := ParseOrder(env); err != nil {
 		return nil, err
@@ -102,6 +109,7 @@ func ParseOrder(env map[string]string) (Order, error) {
 		return Order{}, fmt.Errorf("%s is not a valid Unix time", EnvTime)
 	}
 	o.Time = time.Unix(secs, 0).UTC()
+	o.Asks = env[EnvAsks] != ""
 	o.Hostname = env[EnvHostname]
 	if o.Hostname != "" && !api.ValidHostname(o.Hostname) {
 		return Order{}, fmt.Errorf("%s is not a single RFC 1123 label", EnvHostname)

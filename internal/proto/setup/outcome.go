@@ -34,6 +34,10 @@ func HashProof(proof string) string {
 	return hex.EncodeToString(sum[:])
 }
 
+// Ticket returns the api.SetupPermitRequest.Ticket of the bundle's setup. It is the hash that the control
+// plane has stored, and does not reveal the proof.
+func (b Bundle) Ticket() string { return HashProof(Proof(b.ProofKey, b.ServerUUID, b.Attempt)) }
+
 // ProofMatches reports, in constant time, whether the given hash is the HashProof of the given proof.
 func ProofMatches(proof, hash string) bool {
 	return hmac.Equal([]byte(HashProof(proof)), []byte(hash))

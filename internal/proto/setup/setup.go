@@ -24,6 +24,13 @@ const Script = "#!/bin/sh\nexec /bin/muster-host setup\n"
 // nothing.
 const SurveyScript = "#!/bin/sh\nexec /bin/muster-host survey --output json\n"
 
+// A running setup asks its booter over HTTP whether it may continue. TicketHeader carries its Bundle.Ticket,
+// and Permitted is the body of the only response that means yes.
+const (
+	TicketHeader = "Muster-Ticket"
+	Permitted    = "continue\n"
+)
+
 // ExitReboot is the exit status with which a script asks for a reboot. The agent then reports status 0
 // to the booter, and reboots the machine a second later.
 const ExitReboot = 113

@@ -61,6 +61,8 @@ var auditMessages = map[string]string{
 	"survey":         "disks recorded; setup can be approved",
 	"approve_setup":  "setup approved by {actor}",
 	"take":           "booter fetched the sealed setup bundle",
+	"permit_write":   "permitted to write to its disks",
+	"permit_reboot":  "permitted to reboot",
 	"setup_complete": "setup verified: registration approved, boot record enrolled, node created",
 	"setup_failed":   "setup failed: {reason}",
 	"void":           "setup canceled: {reason}",

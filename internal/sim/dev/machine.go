@@ -271,6 +271,7 @@ func (m *machine) runEnrollment(ctx context.Context, args agent.Args) error {
 	}
 	burnIn := burnjob.NewRunner(ctx, burningMachine{m}, func(text string) { m.emitf(StageEnroll, "%s", text) })
 	defer burnIn.Stop()
+	var setupLock sync.Mutex // as on a real machine, a setup waits for the end of a canceled one
 	execute := func(msg busclient.Message, report func(setup.Progress)) busclient.Reply {
 		switch msg.Script {
 		case setup.BurnInScript:
@@ -279,8 +280,10 @@ func (m *machine) runEnrollment(ctx context.Context, args agent.Args) error {
 			_ = m.wire.Sleep(ctx, m.delays.Survey) // if the boot has ended, nobody gets the reply
 		case setup.Script:
 			burnIn.Stop()
+			setupLock.Lock()
+			defer setupLock.Unlock()
 		}
-		return m.executeScript(msg, report)
+		return m.executeScript(ctx, args, msg, report)
 	}
 	return m.serveBootBus(ctx, args, func() (json.RawMessage, error) { return m.hw.Sysinfo(api.Build), nil }, execute)
 }
@@ -338,14 +341,14 @@ func (m *machine) serveBootBus(
 
 // executeScript runs a script that the booter has sent. It supports only the disk
 // survey and setup scripts, using the real agent logic.
-func (m *machine) executeScript(msg busclient.Message, report func(setup.Progress)) busclient.Reply {
+func (m *machine) executeScript(ctx context.Context, args agent.Args, msg busclient.Message, report func(setup.Progress)) busclient.Reply {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch msg.Script {
 	case setup.SurveyScript:
 		return m.surveyReply(m.hw.Survey())
 	case setup.Script:
-		return m.setupReply(m.setUp(msg.Env, report))
+		return m.setupReply(m.setUp(ctx, args, msg.Env, report))
 	}
 	return busclient.Reply{ExitStatus: 127, Stderr: "unknown script\n"}
 }
@@ -381,14 +384,20 @@ func (m *machine) setupReply(r agent.Result) busclient.Reply {
 
 // setUp runs the real agent's setup on the simulated disks. env is the environment of the setup script,
 // which holds the approved plan. The caller holds m.mu.
-func (m *machine) setUp(env map[string]string, report func(setup.Progress)) agent.Result {
+func (m *machine) setUp(ctx context.Context, args agent.Args, env map[string]string, report func(setup.Progress)) agent.Result {
 	order, err := setup.ParseOrder(env)
 	if err != nil {
 		return agent.Failed(err)
 	}
 	driver := m.installer
 	driver.Driver = m.hw.Driver()
-	result := agent.Setup(order, driver, func(p agent.Progress) {
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	_, standing := busclient.FollowSetup(ctx, order, busclient.SetupOptions{
+		HTTP: m.wire.http, URL: args.SetupURL(), Interval: m.wire.scaleDelay(busclient.SetupInterval),
+		Log: func(text string) { report(setup.Progress{Attempt: order.Attempt, Text: text}) },
+	})
+	result := agent.Setup(order, driver, unlockingOrder{standing, &m.mu}, func(p agent.Progress) {
 		m.emit(Event{time.Now(), m.hw.Name, StageSetup, fmt.Sprintf("setup %d/%d: %s", p.Step, p.Of, p.Text)})
 		report(setup.Progress{Attempt: order.Attempt, Step: p.Name, Percent: setup.StepPercent(p.Step, p.Of), Text: p.Text})
 	})
@@ -396,6 +405,19 @@ func (m *machine) setUp(env map[string]string, report func(setup.Progress)) agen
 		m.hw.Hostname = order.Hostname
 	}
 	return result
+}
+
+// An unlockingOrder releases the machine's lock while its setup waits for permission, so that the machine
+// can announce itself or lose its power meanwhile.
+type unlockingOrder struct {
+	agent.StandingOrder
+	mu *sync.Mutex
+}
+
+func (o unlockingOrder) AwaitPermit(permit api.SetupPermit, ticket string) error {
+	o.mu.Unlock()
+	defer o.mu.Lock()
+	return o.StandingOrder.AwaitPermit(permit, ticket)
 }
 
 // runAgent runs a machine that has a credential. With Config.Linked, it polls for declarations and applies
