@@ -126,7 +126,7 @@ func TestFinishedInstallOverridesRecord(t *testing.T) {
 }
 
 // TestCanceledWhileScriptRuns cancels a running setup, then reconnects the machine and
-// approves it again. No script may be sent until the first one has ended.
+// approves it again. The machine refuses further scripts until the first one has ended, and the booter forgets that one.
 func TestCanceledWhileScriptRuns(t *testing.T) {
 	testbed.Synctest(t, func(t *testing.T) {
 		l := &installTest{t: t, plane: newInstallPlane(), journal: filepath.Join(t.TempDir(), "journal"), runs: map[string]int{}}
@@ -167,8 +167,8 @@ func TestCanceledWhileScriptRuns(t *testing.T) {
 		time.Sleep(time.Minute) // the first script ends
 		reconnect(10 * time.Minute)
 		synctest.Wait()
-		if state, how := l.plane.now(); state != api.Approved || l.concurrent != 1 || l.afterSetup != 0 {
-			t.Errorf("%s, runs %v, %d concurrent scripts", how, l.runs, l.concurrent)
+		if state, how := l.plane.now(); state != api.Approved || l.afterSetup != 0 {
+			t.Errorf("%s, runs %v, %d scripts after the setup", how, l.runs, l.afterSetup)
 		}
 		cancel()
 		work.Wait()

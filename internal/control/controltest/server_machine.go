@@ -49,6 +49,7 @@ func (p *Server) AddBootImage() api.Image {
 type BareMachine struct {
 	ZFS           *api.ZFSImplementation // nil if the machine reports none
 	InstallArch   string
+	Capability    int // of the agent; with 0, the machine does not ask for permission during its setup
 	Revisions     *inventory.Revisions
 	Server        *Server
 	UUID, MAC     string
@@ -113,6 +114,9 @@ func (m *BareMachine) Sysinfo() json.RawMessage {
 		"public_key": m.Public, "version": "1", "macs": []string{m.MAC}, "boot_mac": m.MAC,
 		"firmware": "uefi", "zfs": m.ZFS, "install_arch": m.InstallArch,
 	}
+	if m.Capability > 0 {
+		agent["capability"] = m.Capability
+	}
 	if m.Revisions != nil {
 		agent["revisions"] = m.Revisions
 	}
@@ -170,7 +174,7 @@ func (m *BareMachine) StartSetup() api.SetupGrant {
 // TakeBundle fetches the encrypted credentials and instructions for the given setup attempt from the
 // control plane, as the booter does.
 func (m *BareMachine) TakeBundle(attempt int64) (api.TakenBundle, error) {
-	return m.Server.Booter.TakeBundle(m.Server.Context(), m.UUID, api.TakeRequest{Attempt: attempt, Session: m.Session})
+	return m.Server.Booter.TakeBundle(m.Server.Context(), m.UUID, api.TakeRequest{Attempt: attempt, Session: m.Session, Capability: api.Capability})
 }
 
 // OpenBundle calls TakeBundle and decrypts the result as the machine would. It registers the keys in
@@ -195,6 +199,11 @@ func (m *BareMachine) OpenBundle(attempt int64) setup.Bundle {
 		m.Server.AddSecrets(base64.StdEncoding.EncodeToString(k), base64.RawURLEncoding.EncodeToString(k))
 	}
 	return b
+}
+
+// Ask asks for permission to take a step of the setup that the bundle belongs to.
+func (m *BareMachine) Ask(b setup.Bundle, permit api.SetupPermit) error {
+	return m.Server.Booter.PermitSetup(m.Server.Context(), m.UUID, api.SetupPermitRequest{Permit: permit, Ticket: b.Ticket(), MAC: m.MAC})
 }
 
 // Complete reports a successful setup. otherMACs lists the MAC addresses of additional NICs that the

@@ -98,14 +98,11 @@ func voidOnOtherConnection(t *store.Tx, m *store.Machine, c api.SessionChange, e
 	if endReason != "" {
 		reason = fmt.Sprintf("after the approval %s; an approval is valid for one connection only, "+
 			"and the machine reconnected from %s (NIC %s)", endReason, c.Source, c.MAC)
-		switch {
-		case r.SetupPermit == lifecycle.NoPermit:
-			reason += "; nothing was written to its disks: approve again"
-		case keyless:
-			reason += ", while its setup may have been running: restart it and check its disks before you approve again"
-		default:
-			reason += ", after a reboot, while its setup may have been running: check its disks before you approve again"
-		}
+	}
+	if r.SetupPermit == lifecycle.NoPermit {
+		reason += "; nothing was written to its disks: approve again"
+	} else {
+		reason += ", while its setup may have been running: restart it and check its disks before you approve again"
 	}
 	if c.Reason != "" {
 		reason += ": " + c.Reason

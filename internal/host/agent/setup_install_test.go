@@ -54,7 +54,7 @@ func TestInstall(t *testing.T) {
 				t.Fatal(err)
 			}
 			c.change(m.machine)
-			r := agent.Setup(setup.Order{ServerUUID: me, Attempt: 1, Time: time.Unix(1700000000, 0), Hostname: "n1", Plan: p, Bundle: sealed}, m, func(agent.Progress) {})
+			r := agent.Setup(setup.Order{ServerUUID: me, Attempt: 1, Time: time.Unix(1700000000, 0), Hostname: "n1", Plan: p, Bundle: sealed}, m, nil, func(agent.Progress) {})
 			if c.want != "" {
 				if r.OK || !strings.Contains(r.Line, c.want) || !slices.Equal(m.log, []string{"clock"}) {
 					t.Errorf("result %q after %v; want %q before any change", r.Line, m.log, c.want)
@@ -88,7 +88,7 @@ func TestInstallClearsOnlyTheApprovedDisk(t *testing.T) {
 			m.disks[0].Serial = "C"
 		}
 		r := agent.Setup(setup.Order{ServerUUID: me, Attempt: 1, Time: time.Unix(1700000000, 0), Plan: p,
-			Bundle: sealed}, m, func(agent.Progress) {})
+			Bundle: sealed}, m, nil, func(agent.Progress) {})
 		if isCleared := len(m.disks[0].Contents) == 0; r.OK == isReplaced || isCleared == isReplaced {
 			t.Errorf("replaced %t: result %q, contents %v", isReplaced, r.Line, m.disks[0].Contents)
 		}

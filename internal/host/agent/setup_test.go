@@ -288,3 +288,56 @@ func TestStart(t *testing.T) {
 		}
 	}
 }
+
+// A fakeOrder is a standing order that is canceled, or refuses a permit, when the test says so.
+type fakeOrder struct {
+	m       *machine
+	err     error
+	refuses api.SetupPermit
+}
+
+func (o *fakeOrder) Err() error { return o.err }
+
+func (o *fakeOrder) AwaitPermit(permit api.SetupPermit, _ string) error {
+	if permit == o.refuses {
+		return errors.New("refused")
+	}
+	o.m.log = append(o.m.log, "may "+string(permit))
+	return nil
+}
+
+func TestSetupEndsAtItsNextSafePoint(t *testing.T) {
+	all := []string{"clock", "may write", "wipe /dev/vdb", "wipe /dev/vdc", "create", "mark", "stamp", "credential", "export", "may reboot"}
+	for _, c := range []struct {
+		canceledAt string // the step at whose start the machine learns of the cancellation
+		refuses    api.SetupPermit
+		want       []string
+	}{
+		{"", "", all},
+		{"disks", "", all[:1]},
+		{"", api.PermitWrite, all[:1]},
+		{"wipe", "", all[:2]},
+		{"build", "", all[:4]},
+		{"stamp", "", append(all[:6:6], "export")},
+		{"", api.PermitReboot, all[:9]},
+	} {
+		m := newMachine(twoDisks()...)
+		o, err := approve(m)
+		if err != nil {
+			t.Fatal(err)
+		}
+		o.Asks = true
+		standing := &fakeOrder{m: m, refuses: c.refuses}
+		r := agent.Setup(o, m, standing, func(p agent.Progress) {
+			if p.Name == c.canceledAt {
+				standing.err = errors.New("canceled")
+			}
+		})
+		if !reflect.DeepEqual(m.log, c.want) {
+			t.Errorf("canceled at %q, refused %q: effects %q, want %q", c.canceledAt, c.refuses, m.log, c.want)
+		}
+		if got, want := r.Exit == setup.ExitReboot, len(c.want) == len(all); got != want {
+			t.Errorf("canceled at %q, refused %q: reboots %t, want %t", c.canceledAt, c.refuses, got, want)
+		}
+	}
+}

@@ -2,8 +2,10 @@ package diskimage
 
 import (
 	"bytes"
+	"context"
 	"crypto/sha256"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -262,5 +264,18 @@ func TestDownloadResumes(t *testing.T) {
 	}
 	if _, err := io.ReadAll(Download(t.Context(), s.URL+"/missing", 20*time.Millisecond)); err == nil || !strings.Contains(err.Error(), "no data from the booter for 20ms") {
 		t.Errorf("error = %v", err)
+	}
+}
+
+func TestDownloadEndsWithItsContext(t *testing.T) {
+	ctx, cancel := context.WithCancelCause(t.Context())
+	want := errors.New("the setup was canceled")
+	s := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		cancel(want)
+		<-r.Context().Done()
+	}))
+	defer s.Close()
+	if _, err := io.ReadAll(Download(ctx, s.URL, time.Hour)); !errors.Is(err, want) {
+		t.Errorf("the download ended with %v, want %v", err, want)
 	}
 }

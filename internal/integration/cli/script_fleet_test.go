@@ -58,7 +58,14 @@ var oddities = map[string]func(web1, bare *sim.Machine){
 }
 
 // "setups hold" keeps approved setups from starting, until "setups release".
-func (s *script) setups(_ bool, args []string) { s.rack.holdBundles(args[0] == "hold") }
+// "setups hold-reboot" lets them write the disks, but not reboot.
+func (s *script) setups(_ bool, args []string) {
+	if args[0] == "hold-reboot" {
+		s.rack.holdsReboots.Store(true)
+		return
+	}
+	s.rack.holdBundles(args[0] == "hold")
+}
 
 // "ready HOSTNAME" waits until a node is in service and its agent has polled.
 func (s *script) ready(_ bool, args []string) { s.rack.WaitForNode(args[0]) }

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"muster.internal/api"
@@ -48,8 +49,18 @@ func (s gatedBooterAPI) TakeBundle(ctx context.Context, uuid string, r api.TakeR
 	return s.BooterService.TakeBundle(ctx, uuid, r)
 }
 
+// PermitSetup gives no answer to a machine that wants to reboot while reboots are held.
+func (s gatedBooterAPI) PermitSetup(ctx context.Context, uuid string, r api.SetupPermitRequest) error {
+	if r.Permit == api.PermitReboot && s.stage.holdsReboots.Load() {
+		return api.Problemf(api.CodeUnavailable, "reboots are held")
+	}
+	return s.BooterService.PermitSetup(ctx, uuid, r)
+}
+
 // A stage is what a test shares with the goroutines of its machines.
 type stage struct {
+	holdsReboots atomic.Bool // setups wait for their permission to reboot
+
 	mu     sync.Mutex
 	hold   chan struct{}   // closed while bundles may be fetched
 	loose  map[string]bool // unplugged NICs, by MAC address

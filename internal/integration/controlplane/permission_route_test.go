@@ -112,6 +112,7 @@ func TestCredentialsActOnlyForTheirSubject(t *testing.T) {
 		"/v1/booter/registrations/{uuid}/burn-in":         {approved.UUID, api.BusBurnInReport{Session: approved.Session}},
 		"/v1/booter/registrations/{uuid}/session-changed": {approved.UUID, api.SessionChange{Lost: approved.Session, Source: approved.Addr}},
 		"/v1/booter/registrations/{uuid}/take":            {approved.UUID, api.TakeRequest{Attempt: attempt, Session: approved.Session}},
+		"/v1/booter/registrations/{uuid}/permit":          {running.UUID, api.SetupPermitRequest{Permit: api.PermitWrite, MAC: running.MAC}},
 		"/v1/booter/registrations/{uuid}/progress":        {running.UUID, api.SetupProgress{Attempt: attempt, Session: running.Session, Steps: []api.SetupStep{}}},
 		"/v1/booter/registrations/{uuid}/setup-failed":    {running.UUID, api.SetupOutcome{Attempt: attempt}},
 		"/v1/booter/registrations/{uuid}/setup-complete":  {running.UUID, api.SetupOutcome{Attempt: attempt, Proof: strings.Repeat("0", 64)}},

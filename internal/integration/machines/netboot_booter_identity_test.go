@@ -96,6 +96,7 @@ func TestBooterAffectsOnlyItsNetworks(t *testing.T) {
 			"burn-in":        far.enroll.ReportBurnIn(ctx, victim.UUID, api.BusBurnInReport{Session: victim.Session}),
 			"session change": far.enroll.SessionChanged(ctx, victim.UUID, api.SessionChange{Lost: victim.Session}),
 			"bundle":         ErrorOf(far.TakeBundle(ctx, victim.UUID, api.TakeRequest{Attempt: attempt, Session: victim.Session})),
+			"permit":         far.PermitSetup(ctx, victim.UUID, api.SetupPermitRequest{Permit: api.PermitWrite, MAC: victim.MAC}),
 			"progress":       far.SetupProgress(ctx, victim.UUID, api.SetupProgress{Attempt: attempt, Session: victim.Session}),
 			"success":        far.SetupComplete(ctx, victim.UUID, api.SetupOutcome{Attempt: attempt}),
 			"failure":        far.SetupFailed(ctx, victim.UUID, api.SetupOutcome{Attempt: attempt}),

@@ -108,9 +108,9 @@ func TestBooterKilled(t *testing.T) {
 			come       func(m *BareMachine, r *booterRun)
 			substrings []string
 		}{
-			"machine reconnects first": {func(m *BareMachine, r *booterRun) { reconnect(m); r.accept(m) }, []string{"booter b1 was restarted", "nothing was run on it: approve again"}},
+			"machine reconnects first": {func(m *BareMachine, r *booterRun) { reconnect(m); r.accept(m) }, []string{"booter b1 was restarted", "nothing was written to its disks: approve again"}},
 			"booter reports first":     {func(m *BareMachine, r *booterRun) { r.sendStatus(); reconnect(m); r.accept(m) }, []string{"booter b1 was restarted", "nothing was run on the machine: approve again"}},
-			"machine also reboots":     {func(m *BareMachine, r *booterRun) { m.Boot(); r.accept(m) }, []string{"booter b1 was restarted", "after a reboot", "nothing was run on it"}},
+			"machine also reboots":     {func(m *BareMachine, r *booterRun) { m.Boot(); r.accept(m) }, []string{"booter b1 was restarted", "nothing was written to its disks"}},
 		} {
 			m, old := connectedMachine()
 			grant := MustCall(p, func(context.Context) (api.SetupGrant, error) { return approve(m) })

@@ -94,6 +94,11 @@ func TestOnlySmartOSGoesUnsealed(t *testing.T) {
 	_, err = p.Anonymous.WithToken(credential.APIKey).Heartbeat(ctx, api.Heartbeat{Version: "1"})
 	p.WantProblem(err, api.CodeUnauthenticated)
 
+	grant, err = approve()
+	p.OK(err)
+	p.OK(ErrorOf(m.TakeBundle(grant.Attempt)))
+	wantCanceled(p, m, api.PermitUnasked, "cannot be stopped, because SmartOS's stock agent cannot ask")
+
 	// A machine that announces a key always gets a sealed bundle.
 	m.Boot()
 	m.Public = key

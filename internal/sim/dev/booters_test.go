@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"muster.internal/internal/booter"
+	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/proto/dhcp"
 	"muster.internal/internal/proto/setup"
@@ -181,13 +182,13 @@ func TestTwoBootersOnOneSegment(t *testing.T) {
 			defer m.mu.Unlock()
 			return m.hw.Sysinfo(api.Build), nil
 		},
-		Handle: func(_ context.Context, msg busclient.Message) busclient.Reply {
+		Handle: func(ctx context.Context, msg busclient.Message) busclient.Reply {
 			if msg.Script == setup.Script {
 				setups.Add(1)
 				return busclient.Reply{ExitStatus: 1}
 			}
 			surveys.Add(1)
-			return m.executeScript(msg, func(setup.Progress) {})
+			return m.executeScript(ctx, agent.Args{}, msg, func(setup.Progress) {})
 		},
 		RetryError: time.Second, RetryClosed: time.Second, AnnounceInterval: time.Hour,
 	}
