@@ -1,6 +1,6 @@
 // Package busclient is the machine's side of the boot bus, the booter's AMQP service. Like the
 // agent of stock SmartOS (ur-agent), it connects to the booter, announces the machine and runs the
-// scripts it receives.
+// scripts it receives. It also asks the booter whether a running setup may continue.
 //
 // It must never run a message twice, or run one that is not addressed to this machine.
 // It must stay small, because it runs as root on every machine.

@@ -17,7 +17,7 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// SetupInterval is the default of SetupOptions.Interval.
+// SetupInterval is the SetupOptions.Interval of a real machine.
 const SetupInterval = 2 * time.Second
 
 // questionTimeout limits one request to the booter. It is longer than the booter waits for the control
@@ -69,8 +69,11 @@ func (s *StandingOrder) AwaitPermit(permit api.SetupPermit, ticket string) error
 	lastLogged := ""
 	for n := 0; s.Err() == nil; n++ {
 		err := s.ask(permit, ticket)
-		if err == nil || errors.Is(err, ErrSetupEnded) {
-			return err
+		if err == nil {
+			return nil
+		}
+		if errors.Is(err, ErrSetupEnded) {
+			return ErrSetupEnded // without the URL of a request that the cancellation interrupted
 		}
 		if time.Now().After(deadline) {
 			return fmt.Errorf("no answer within %s: %w", api.SetupDeadline, err)
