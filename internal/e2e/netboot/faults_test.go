@@ -16,6 +16,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/lab"
 	"muster.internal/internal/testbed"
@@ -338,6 +339,37 @@ func TestLabWrongAddressIsRejected(t *testing.T) {
 	if err != nil {
 		t.Error(err)
 	}
+}
+
+// A setup that is canceled after it was sent to the machine writes nothing, and the
+// machine can be approved again without a restart.
+func TestLabCanceledSetup(t *testing.T) {
+	testbed.Part(t, "vm-setup-faults")
+	t.Parallel()
+	ctx, s := newLab(t)
+	m := addMachine(t, ctx, s, 1, lab.BIOS)
+	bootAndSurvey(t, ctx, s, m)
+	hashDisks := func() string { return hashFile(t, m.Disk(0)) + hashFile(t, m.Disk(1)) }
+	mark, before := m.Mark(), hashDisks()
+	if err := m.Freeze(); err != nil { // so that the cancellation comes before the machine can ask
+		t.Fatal(err)
+	}
+	approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"})
+	must[lab.Line](t)(s.Booter.WaitFor(ctx, 0, regexp.MustCompile("step=sent")))
+	r := must[api.Registration](t)(s.Operator.TransitionRegistration(ctx, m.UUID, lifecycle.CancelSetup))
+	if r.SetupPermit != lifecycle.NoPermit {
+		t.Errorf("the canceled setup had the permit %q, want none", r.SetupPermit)
+	}
+	if err := m.Thaw(); err != nil {
+		t.Fatal(err)
+	}
+	must[lab.Line](t)(m.WaitFor(ctx, mark, regexp.MustCompile("the setup was canceled")))
+	if hashDisks() != before {
+		t.Error("the canceled setup changed the disks")
+	}
+	checkNoKeys(t, ctx, s, m)
+	approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"})
+	waitForNode(t, ctx, s, m)
 }
 
 // The servers are killed at several points during setup. The setup either succeeds, or
