@@ -193,6 +193,7 @@ func Operations() []*Operation {
 		OpOperators,
 		OpCreateOperator,
 		OpChangeOperator,
+		OpPreviewOperatorRemoval,
 		OpRemoveOperator,
 		OpChangePassword,
 		OpPackages,

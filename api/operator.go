@@ -22,9 +22,11 @@ type OperatorService interface {
 	// ChangeOperator changes an operator's role, selector or password. A new password invalidates
 	// the operator's tokens. The last admin cannot be demoted.
 	ChangeOperator(ctx context.Context, name string, c OperatorChange) (Operator, error)
-	// RemoveOperator deletes an operator, ending their access immediately. The last admin cannot
-	// be removed.
-	RemoveOperator(ctx context.Context, name string) error
+	// PreviewOperatorRemoval returns what RemoveOperator would return, and changes nothing.
+	PreviewOperatorRemoval(ctx context.Context, name string, r RemoveOperatorRequest) (OperatorRemoval, error)
+	// RemoveOperator deletes an operator, and immediately ends their sessions and the access that they
+	// created. The last admin cannot be removed.
+	RemoveOperator(ctx context.Context, name string, r RemoveOperatorRequest) (OperatorRemoval, error)
 	// ChangePassword changes the caller's own password.
 	ChangePassword(ctx context.Context, c PasswordChange) error
 }
@@ -61,9 +63,13 @@ var (
 		ID: "change-operator", Summary: "Change an operator's role, selector or password",
 		Limits: Limits{Body: SmallBodyLimit},
 	}
+	OpPreviewOperatorRemoval = &Operation{
+		Route: "GET /v1/operators/{name}/removal", Actions: []Action{ActOperatorManage},
+		ID: "preview-operator-removal", Summary: "List the access that an operator created, and what removing them would revoke",
+	}
 	OpRemoveOperator = &Operation{
 		Route: "DELETE /v1/operators/{name}", Actions: []Action{ActOperatorManage}, DryRun: true,
-		ID: "remove-operator", Summary: "Delete an operator, ending their access immediately",
+		ID: "remove-operator", Summary: "Delete an operator, and revoke their sessions and the access that they created",
 	}
 	OpChangePassword = &Operation{
 		Route: "POST /v1/password", Actions: []Action{ActPasswordChange},
@@ -136,3 +142,23 @@ type CreateOperatorRequest struct {
 	Selector string `json:"selector,omitempty" maxLength:"1024"` // the accessible nodes (a NodeLimit); an admin cannot be limited
 	Password string `json:"password"`
 }
+
+// A RemoveOperatorRequest holds the options for removing an operator.
+type RemoveOperatorRequest struct {
+	KeepKeys bool `query:"keep_keys" doc:"Leave the operator's API keys valid"`
+}
+
+// An OperatorRemoval lists the access that an operator created, by what their removal does to it.
+// The keys of booters and agents belong to those machines, and are not listed.
+type OperatorRemoval struct {
+	Revoked []CreatedAccess `json:"revoked"`
+	Kept    []CreatedAccess `json:"kept"` // an admin should review these
+}
+
+// A CreatedAccess is a way into the control plane that an operator created, or whose secret they know.
+type CreatedAccess struct {
+	Subject     string `json:"subject"` // as in the audit log, such as key/ID or webhook/NAME
+	Description string `json:"description"`
+}
+
+func (a CreatedAccess) String() string { return a.Subject + ": " + a.Description }

@@ -1006,10 +1006,16 @@ func (c *Client) ChangeOperator(ctx context.Context, name string, arg api.Operat
 	return fetch[api.Operator](ctx, c, k)
 }
 
+// PreviewOperatorRemoval implements [api.OperatorService].
+func (c *Client) PreviewOperatorRemoval(ctx context.Context, name string, r api.RemoveOperatorRequest) (api.OperatorRemoval, error) {
+	k := newCall(api.OpPreviewOperatorRemoval).withPath("name", name).withFilter(r)
+	return fetch[api.OperatorRemoval](ctx, c, k)
+}
+
 // RemoveOperator implements [api.OperatorService].
-func (c *Client) RemoveOperator(ctx context.Context, name string) error {
-	k := newCall(api.OpRemoveOperator).withPath("name", name)
-	return c.do(ctx, k)
+func (c *Client) RemoveOperator(ctx context.Context, name string, r api.RemoveOperatorRequest) (api.OperatorRemoval, error) {
+	k := newCall(api.OpRemoveOperator).withPath("name", name).withFilter(r)
+	return fetch[api.OperatorRemoval](ctx, c, k)
 }
 
 // ChangePassword implements [api.OperatorService].

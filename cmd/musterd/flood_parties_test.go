@@ -151,7 +151,10 @@ func (s *floodSite) untrustedMaintainer() func(int) {
 	token, err := s.newClient().Login(s.Context(), login)
 	check(s, err)
 	s.revoke = func(admin *client.Client) {
-		s.shutOut(func() error { return admin.RemoveOperator(s.Context(), name) })
+		s.shutOut(func() error {
+			_, err := admin.RemoveOperator(s.Context(), name, api.RemoveOperatorRequest{})
+			return err
+		})
 	}
 	clients := s.webClients(2, nil)
 	request := func(route, body string) func(int) { return s.poster(clients, token.Token, route, []byte(body)) }

@@ -76,7 +76,10 @@ func NewFeatures(s *store.Store, cfg Config) *Features {
 
 	f := &Features{Core: c}
 	f.Replicas = replicas.New(c)
-	f.Auth = auth.New(c, auth.Config{SSO: cfg.SSO, PasswordChanged: cfg.passwordChanged, EndBooter: registration.EndBooter})
+	f.Auth = auth.New(c, auth.Config{
+		SSO: cfg.SSO, PasswordChanged: cfg.passwordChanged, EndBooter: registration.EndBooter,
+		AccessFinders: []store.AccessFinder{registration.FindUnusedTokens, registration.FindOpenWindows, webhooks.FindAdded},
+	})
 	f.Keys = keys.New(c, keysConfig, f.Replicas, f.Auth)
 	f.Selfhost = selfhost.New(c, selfhost.Config{Store: cfg.Store}, f.Replicas, f.Keys)
 	f.Secrets = secrets.New(c)

@@ -164,19 +164,77 @@ func changeOwnPassword(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet) (er
 }
 
 func operatorRm(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
+	var r api.RemoveOperatorRequest
+	c := &cobra.Command{
 		Use:   "rm NAME",
-		Short: "Remove an operator",
-		Long: `Remove an operator and end their sessions immediately. The last admin cannot be
-removed. Exits with code 4 if the operator does not exist.`,
-		Example:     `  muster auth operator rm maria`,
+		Short: "Remove an operator, and revoke their API keys",
+		Long: `Remove an operator and end their sessions immediately. This also revokes the API keys
+that they created or rotated, their unused tokens for machines and booters, and the
+enrollment windows that they opened. Booters and nodes keep their keys.
+
+The command lists all of these first. It also lists what it keeps for you to review: the
+operator's webhooks, and the accounts whose password they chose. It does not look for
+their SSH keys on nodes, or for secrets that they know.
+
+The last admin cannot be removed. Exits with code 4 if the operator does not exist.`,
+		Example: `  muster auth operator rm maria --dry-run
+  muster auth operator rm maria`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			remove := func(ctx context.Context) error { return f.RemoveOperator(ctx, args[0]) }
-			return a.Remove(c, "remove operator "+args[0], remove,
-				map[string]string{"name": args[0], "removed": "true"}, "operator %s removed", args[0])
+			name := args[0]
+			preview, err := f.PreviewOperatorRemoval(c.Context(), name, r)
+			if err != nil {
+				return err
+			}
+			change := cmdutil.Change{
+				Action:     "remove operator " + name,
+				Warning:    revocationWarning(preview.Revoked),
+				Details:    func(w io.Writer) { printRemoval(w, preview, "to be revoked:", "to be kept:") },
+				CheckFirst: true,
+			}
+			if !a.Flags.DryRun && !a.Flags.Yes {
+				change.Details(a.Stderr)
+			}
+			removal, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.OperatorRemoval, error) {
+				return f.RemoveOperator(ctx, name, r)
+			})
+			if err != nil {
+				return err
+			}
+			result := map[string]any{"name": name, "removed": "true", "revoked": removal.Revoked, "kept": removal.Kept}
+			return a.PrintResult(result, func(w io.Writer) {
+				fmt.Fprintf(w, "operator %s removed\n", display.Clean(name))
+				printRemoval(w, removal, "revoked:", "kept:")
+			})
 		}),
 	}
+	c.Flags().BoolVar(&r.KeepKeys, "keep-keys", false, "leave their API keys valid; rotate those whose secret they may still have")
+	return c
+}
+
+func revocationWarning(revoked []api.CreatedAccess) string {
+	if len(revoked) == 0 {
+		return ""
+	}
+	var subjects []string
+	for _, access := range revoked {
+		subjects = append(subjects, access.Subject)
+	}
+	return "whatever uses " + api.JoinList(subjects) + " loses its access at once"
+}
+
+// printRemoval lists what an operator's removal revokes and keeps, under the given headings.
+func printRemoval(w io.Writer, r api.OperatorRemoval, revokedHeading, keptHeading string) {
+	list := func(heading string, all []api.CreatedAccess) {
+		if len(all) > 0 {
+			fmt.Fprintln(w, heading)
+		}
+		for _, access := range all {
+			fmt.Fprintln(w, "  "+display.Clean(access.String()))
+		}
+	}
+	list(revokedHeading, r.Revoked)
+	list(keptHeading, r.Kept)
 }
 
 func completeOperators(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {

@@ -69,6 +69,9 @@ func (op Operations) CreateKey(ctx context.Context, n api.CreateKeyRequest) (api
 
 // AddKey creates and audits a key for the transaction's caller. It does not validate n.
 func AddKey(t *store.Tx, n api.CreateKeyRequest) (k api.CreatedKey, err error) {
+	if err := CheckSession(t); err != nil {
+		return k, err
+	}
 	id, err := t.Store.NewID()
 	if err != nil {
 		return k, err
@@ -309,6 +312,9 @@ func (op Operations) RotateKey(ctx context.Context, id string, q api.KeyRotation
 		return k, api.Invalid("overlap_seconds", "the old secret's overlap must last from 0 to %d seconds", int(api.MaxKeyOverlap/time.Second))
 	}
 	err := op.Write(ctx, "rotating a key", op.Now(), op.by, func(t *store.Tx) error {
+		if err := CheckSession(t); err != nil {
+			return err
+		}
 		old, found, err := findKey(t, id)
 		if err != nil {
 			return err

@@ -36,7 +36,6 @@ WHERE t.id = $1`)
 	setPasswordQuery        = db.Define("operators/password", `UPDATE operators SET password_hash = $2 WHERE name = $1`)
 	dropOperatorTokensQuery = db.Define("tokens/drop-of", `DELETE FROM tokens WHERE operator = $1`)
 	setOperatorQuery        = db.Define("operators/set", `UPDATE operators SET role = $2, selector = $3 WHERE name = $1`)
-	dropOperatorQuery       = db.Define("operators/drop", `DELETE FROM operators WHERE name = $1`)
 	otherAdminsQuery        = db.Define("operators/other-admins", `SELECT count(*) FROM operators WHERE role = 'admin' AND issuer = '' AND name <> $1`)
 )
 
@@ -72,6 +71,9 @@ func (op Operations) CreateOperator(ctx context.Context, n api.CreateOperatorReq
 	}
 	var o api.Operator
 	err = op.Write(ctx, "creating an operator", op.Now(), op.by, func(t *store.Tx) error {
+		if err := CheckSession(t); err != nil {
+			return err
+		}
 		o = api.Operator{Name: n.Name, Role: n.Role, Selector: n.Selector, CreatedAt: t.Now}
 		if _, _, found, err := findOperator(t, n.Name); err != nil {
 			return err
@@ -231,6 +233,9 @@ func (op Operations) ChangeOperator(ctx context.Context, name string, c api.Oper
 		return o, err
 	}
 	err = op.Write(ctx, "changing an operator", op.Now(), op.by, func(t *store.Tx) error {
+		if err := CheckSession(t); err != nil {
+			return err
+		}
 		prev, _, err := requireOperator(t, name)
 		if err != nil {
 			return err
@@ -264,37 +269,4 @@ func (op Operations) ChangeOperator(ctx context.Context, name string, c api.Oper
 		op.cfg.PasswordChanged(name)
 	}
 	return o, nil
-}
-
-// RemoveOperator deletes an operator and revokes their tokens immediately.
-func (op Operations) RemoveOperator(ctx context.Context, name string) error {
-	err := op.Write(ctx, "removing an operator", op.Now(), op.by, func(t *store.Tx) error {
-		o, _, err := requireOperator(t, name)
-		if err != nil {
-			return err
-		}
-		if err := checkNotLastAdmin(t, o, "removed"); err != nil {
-			return err
-		}
-		return deleteOperator(t, name, db.Detail{"role": o.Role})
-	})
-	if err != nil {
-		return err
-	}
-	op.cfg.PasswordChanged(name)
-	return nil
-}
-
-func deleteOperator(t *store.Tx, name string, detail db.Detail) error {
-	if _, err := t.Exec(dropOperatorTokensQuery, name); err != nil {
-		return err
-	}
-	if err := revokeBooterTokens(t, name); err != nil {
-		return err
-	}
-	if err := t.UpdateOne(dropOperatorQuery, name); err != nil {
-		return err
-	}
-	_, err := t.Audit("remove_operator", "operator/"+name, detail)
-	return err
 }

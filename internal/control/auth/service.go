@@ -21,7 +21,9 @@ type Config struct {
 	// EndBooter removes a booter and both of its keys. It is a callback because it is implemented in
 	// a package that this one may not import.
 	EndBooter func(*store.Tx, *store.Booter) error
-	SSO       sso.Config
+	// AccessFinders find the access that an operator has created in the packages that this one may not import.
+	AccessFinders []store.AccessFinder
+	SSO           sso.Config
 	// PasswordChanged is called when an operator's password has been changed or the operator removed.
 	PasswordChanged func(operator string)
 }

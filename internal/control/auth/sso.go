@@ -67,7 +67,8 @@ func (s *Service) LoginSSO(ctx context.Context, now time.Time, source string, u 
 			return refusal
 		case u.Role == "":
 			// The removal must be committed, so the login is refused only after the transaction.
-			return deleteOperator(t, name, db.Detail{"role": o.Role, "reason": "in no group that has a role"})
+			_, err := s.deleteOperator(t, name, api.RemoveOperatorRequest{}, db.Detail{"role": o.Role, "reason": "in no group that has a role"})
+			return err
 		case !exists:
 			err = addSSOOperator(t, name, u)
 		default:

@@ -59,6 +59,18 @@ func (d *dialog) limitField(initial string) string {
 	return selector
 }
 
+// listAccess adds a list of access that an operator created to the dialog's consequences, unless it is empty.
+func (d *dialog) listAccess(tone display.Severity, title string, all []api.CreatedAccess) {
+	if len(all) == 0 {
+		return
+	}
+	list := notice{Tone: tone, Title: title}
+	for _, access := range all {
+		list.Items = append(list.Items, access.String())
+	}
+	d.Consequences = append(d.Consequences, list)
+}
+
 var operatorActions = []*action{{
 	ID:        "operator-create",
 	Label:     "Create operator",
@@ -137,10 +149,21 @@ var operatorActions = []*action{{
 	DryRun:      true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject = r.query("name")
-		d.Text = "The operator's sessions end at once. API keys that they created stay valid."
-		d.Command = command("auth", "operator", "rm", d.Subject)
+		d.Text = "The operator's sessions end at once, and so does the access that they created. Booters and nodes keep their keys."
+		q := api.RemoveOperatorRequest{KeepKeys: d.checkbox(field{
+			Name:  "keep-keys",
+			Label: "Keep their API keys",
+			Help:  "Programs that use these keys go on working. Rotate those whose secret the operator may still have.",
+		}, false)}
+		preview, err := r.api.PreviewOperatorRemoval(r.ctx, d.Subject, q)
+		if err != nil {
+			return err
+		}
+		d.listAccess(display.Danger, "This access will be revoked", preview.Revoked)
+		d.listAccess(display.Warning, "This access will remain", preview.Kept)
+		d.Command = command("auth", "operator", "rm", d.Subject, toggle("keep-keys", q.KeepKeys))
 		d.Done = "Removed operator " + d.Subject
-		d.Run = func(ctx context.Context) error { return r.api.RemoveOperator(ctx, d.Subject) }
+		d.Run = func(ctx context.Context) error { return errorOf(r.api.RemoveOperator(ctx, d.Subject, q)) }
 		return nil
 	},
 }, {

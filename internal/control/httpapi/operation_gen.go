@@ -200,6 +200,7 @@ func bindOperations(a *API) {
 	bindOperators(a, api.OpOperators)
 	bindCreateOperator(a, api.OpCreateOperator)
 	bindChangeOperator(a, api.OpChangeOperator)
+	bindPreviewOperatorRemoval(a, api.OpPreviewOperatorRemoval)
 	bindRemoveOperator(a, api.OpRemoveOperator)
 	bindChangePassword(a, api.OpChangePassword)
 	bindPackages(a, api.OpPackages)
@@ -1802,12 +1803,23 @@ func bindChangeOperator(a *API, o *api.Operation) {
 	})
 }
 
+func bindPreviewOperatorRemoval(a *API, o *api.Operation) {
+	type input struct {
+		Name string `path:"name" maxLength:"64"`
+		api.RemoveOperatorRequest
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.OperatorRemoval, error) {
+		return s.PreviewOperatorRemoval(ctx, in.Name, in.RemoveOperatorRequest)
+	})
+}
+
 func bindRemoveOperator(a *API, o *api.Operation) {
 	type input struct {
 		Name string `path:"name" maxLength:"64"`
+		api.RemoveOperatorRequest
 	}
-	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
-		return s.RemoveOperator(ctx, in.Name)
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.OperatorRemoval, error) {
+		return s.RemoveOperator(ctx, in.Name, in.RemoveOperatorRequest)
 	})
 }
 

@@ -755,8 +755,12 @@ func (stub stub) ChangeOperator(ctx context.Context, name string, arg api.Operat
 	return fakeResult[api.Operator](stub.fake, "ChangeOperator", name, arg)
 }
 
-func (stub stub) RemoveOperator(ctx context.Context, name string) error {
-	return stub.fake.recordCall("RemoveOperator", name)
+func (stub stub) PreviewOperatorRemoval(ctx context.Context, name string, r api.RemoveOperatorRequest) (api.OperatorRemoval, error) {
+	return fakeResult[api.OperatorRemoval](stub.fake, "PreviewOperatorRemoval", name, r)
+}
+
+func (stub stub) RemoveOperator(ctx context.Context, name string, r api.RemoveOperatorRequest) (api.OperatorRemoval, error) {
+	return fakeResult[api.OperatorRemoval](stub.fake, "RemoveOperator", name, r)
 }
 
 func (stub stub) ChangePassword(ctx context.Context, arg api.PasswordChange) error {

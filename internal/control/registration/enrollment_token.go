@@ -31,6 +31,10 @@ INSERT INTO enrollment_tokens (`+tokenColumns+`) VALUES ($1, $2, $3, $4, $5, $6,
 		Descending: true,
 		Select:     `SELECT ` + tokenColumns + ` FROM enrollment_tokens`,
 	})
+	unusedTokensQuery = db.Define("enrollment-tokens/unused", `
+SELECT `+tokenColumns+` FROM enrollment_tokens
+WHERE created_by = $1 AND used_at IS NULL AND revoked_at IS NULL AND expires_at > $2
+ORDER BY created_at, id`)
 	// The WHERE clause of useTokenQuery makes a token single-use, even with concurrent redemptions.
 	useTokenQuery = db.Define("enrollment-tokens/use", `
 UPDATE enrollment_tokens SET used_at = $2, used_by = $3, nonce_hash = $4, key_id = $5
@@ -143,6 +147,9 @@ func (s *Service) CreateEnrollmentToken(
 func issueToken(
 	t *store.Tx, n api.IssueEnrollmentTokenRequest, ttl time.Duration,
 ) (issued api.IssuedEnrollmentToken, secret []byte, err error) {
+	if err := auth.CheckSession(t); err != nil {
+		return issued, nil, err
+	}
 	if n.ConfirmOff && n.AsNode == "" {
 		return issued, nil, api.Invalid("confirm_off", "applies only to a token for an existing node")
 	}
@@ -221,10 +228,27 @@ func (op Operations) RevokeEnrollmentToken(ctx context.Context, id string) error
 		case e.RevokedAt != nil:
 			return nil
 		}
-		if _, err := t.Audit("revoke_token", TokenSubject(id), db.Detail{"comment": e.Comment}); err != nil {
-			return err
+		return e.revoke(t)
+	})
+}
+
+// revoke revokes a token that is neither used nor revoked, and audits that.
+func (e enrollmentToken) revoke(t *store.Tx) error {
+	if _, err := t.Audit("revoke_token", TokenSubject(e.ID), db.Detail{"comment": e.Comment}); err != nil {
+		return err
+	}
+	return t.UpdateOne(revokeTokenQuery, e.ID, t.Now, t.Caller.String())
+}
+
+// FindUnusedTokens is a store.AccessFinder for enrollment tokens.
+func FindUnusedTokens(from db.Querier, now time.Time, creator string) ([]store.Access, error) {
+	return db.Collect(from, unusedTokensQuery, []any{creator, now}, func(scan db.Scan) (store.Access, error) {
+		e, err := scanToken(scan, now)
+		a := api.CreatedAccess{Subject: TokenSubject(e.ID), Description: "unused"}
+		if e.Comment != "" {
+			a.Description += fmt.Sprintf(", %q", e.Comment)
 		}
-		return t.UpdateOne(revokeTokenQuery, id, t.Now, op.by.String())
+		return store.Access{CreatedAccess: a, Revoke: e.revoke}, err
 	})
 }
 

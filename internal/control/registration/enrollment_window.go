@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/auth"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 )
@@ -92,6 +93,9 @@ func (op Operations) OpenWindow(ctx context.Context, k api.WindowKind, n api.Ope
 	}
 	seconds := min(n.Duration, maxWindowSeconds)
 	err := op.Write(ctx, "opening a window", op.Now(), op.by, func(t *store.Tx) error {
+		if err := auth.CheckSession(t); err != nil {
+			return err
+		}
 		if err := checkWindowUsable(t, k); err != nil {
 			return err
 		}
@@ -156,6 +160,23 @@ func (op Operations) CloseWindow(ctx context.Context, k api.WindowKind) error {
 		}
 		return endWindow(t, w, api.WindowClosed, "close_window")
 	})
+}
+
+// FindOpenWindows is a store.AccessFinder for enrollment windows.
+func FindOpenWindows(from db.Querier, now time.Time, creator string) (all []store.Access, _ error) {
+	for _, k := range api.WindowKinds {
+		w, err := findWindow(from, k, now)
+		if err != nil {
+			return nil, err
+		}
+		if w.Open && w.OpenedBy == creator {
+			all = append(all, store.Access{
+				CreatedAccess: api.CreatedAccess{Subject: WindowSubject(k), Description: "open to new machines"},
+				Revoke:        func(t *store.Tx) error { return endWindow(t, w, api.WindowClosed, "close_window") },
+			})
+		}
+	}
+	return all, nil
 }
 
 // endWindow records how an enrollment window ended, and writes an audit entry with the given action.

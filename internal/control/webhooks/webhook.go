@@ -105,6 +105,18 @@ func (s *Service) Webhooks(ctx context.Context) (all []api.Webhook, err error) {
 	return all, err
 }
 
+// FindAdded is a store.AccessFinder for webhooks. They are kept, because alerts may depend on them.
+func FindAdded(from db.Querier, _ time.Time, creator string) (all []store.Access, _ error) {
+	rows, err := loadRows(from, listQuery)
+	for _, w := range rows {
+		if w.CreatedBy == creator {
+			description := "sends events to " + w.Receiver + "; if that is theirs, run muster webhook rm " + w.Name
+			all = append(all, store.Access{CreatedAccess: api.CreatedAccess{Subject: subject(w.Name), Description: description}})
+		}
+	}
+	return all, err
+}
+
 // Webhook returns one webhook.
 func (s *Service) Webhook(ctx context.Context, name string) (api.Webhook, error) {
 	var w row

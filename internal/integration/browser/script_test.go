@@ -414,7 +414,9 @@ func (s scriptTest) testEndedSession(t *testing.T) {
 	b.click(control("Edit note"))
 	b.fill(field("note"), "unsaved")
 	b.waitForText("#dialog-command", "unsaved")
-	check(t, s.admin.RemoveOperator(t.Context(), "tom"))
+	if _, err := s.admin.RemoveOperator(t.Context(), "tom", api.RemoveOperatorRequest{}); err != nil {
+		t.Fatal(err)
+	}
 	b.waitForText("#connection p", "Your session has ended")
 	b.submit("unsaved")
 	b.waitForText("#dialog-error", "nothing was changed")

@@ -101,7 +101,7 @@ func TestSessions(t *testing.T) {
 		if r := v.post(createOperator, form); r.StatusCode != http.StatusForbidden {
 			t.Errorf("submitting after a demotion: %s", r.Status)
 		}
-		check(t, f.admin.RemoveOperator(t.Context(), "demoted"))
+		check(t, errorOf(f.admin.RemoveOperator(t.Context(), "demoted", api.RemoveOperatorRequest{})))
 		if r := v.get("/machines", "HX-Request", "true"); r.StatusCode != http.StatusUnauthorized {
 			t.Errorf("refreshing after removal: %s", r.Status)
 		}

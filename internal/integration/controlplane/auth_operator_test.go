@@ -25,7 +25,7 @@ func TestChangeAndRemoveOperator(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		last(s.Auth.As(Ada).RemoveOperator(ctx, "ada"))
+		last(ErrorOf(s.Auth.As(Ada).RemoveOperator(ctx, "ada", api.RemoveOperatorRequest{})))
 		_, err := s.Auth.As(Ada).ChangeOperator(ctx, "ada", api.OperatorChange{Role: api.Viewer})
 		last(err)
 
@@ -54,12 +54,12 @@ func TestChangeAndRemoveOperator(t *testing.T) {
 		}
 		_, err = s.CallerOf(ctx, StartTime, tok, "")
 		WantCode(t, err, api.CodeUnauthenticated)
-		last(s.Auth.As(Ada).RemoveOperator(ctx, "vic"))
+		last(ErrorOf(s.Auth.As(Ada).RemoveOperator(ctx, "vic", api.RemoveOperatorRequest{})))
 		tok = Must[string](t)(login("ada", old))
-		if err := s.Auth.As(vic).RemoveOperator(ctx, "ada"); err != nil {
+		if _, err := s.Auth.As(vic).RemoveOperator(ctx, "ada", api.RemoveOperatorRequest{}); err != nil {
 			t.Fatal(err)
 		}
-		WantCode(t, s.Auth.As(vic).RemoveOperator(ctx, "ada"), api.CodeNotFound)
+		WantCode(t, ErrorOf(s.Auth.As(vic).RemoveOperator(ctx, "ada", api.RemoveOperatorRequest{})), api.CodeNotFound)
 		_, err = s.CallerOf(ctx, StartTime, tok, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 		_, err = s.Auth.As(vic).ChangeOperator(ctx, "ada", api.OperatorChange{Role: api.Admin})

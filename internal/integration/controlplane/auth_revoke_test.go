@@ -61,7 +61,9 @@ func TestRevocationEndsOpenRequests(t *testing.T) {
 						tok := MustCall(q, func(ctx context.Context) (api.Token, error) {
 							return q.Anonymous.Login(ctx, api.Login{Name: who, Password: "eve's password"})
 						})
-						return q.Anonymous.WithToken(tok.Token), func() error { return p.Admin.RemoveOperator(p.Context(), who) }
+						return q.Anonymous.WithToken(tok.Token), func() error {
+							return ErrorOf(p.Admin.RemoveOperator(p.Context(), who, api.RemoveOperatorRequest{}))
+						}
 					},
 				} {
 					c, revoke := end()

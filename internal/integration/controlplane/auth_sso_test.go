@@ -49,8 +49,8 @@ func TestSSOOperators(t *testing.T) {
 		WantCode(t, err, api.CodeInvalid)
 
 		// The provider's admins do not replace the last admin with a password.
-		WantCode(t, s.Auth.As(local).RemoveOperator(ctx, "ada"), api.CodeConflict)
-		if err := s.Auth.As(local).RemoveOperator(ctx, "sso:ada"); err != nil {
+		WantCode(t, ErrorOf(s.Auth.As(local).RemoveOperator(ctx, "ada", api.RemoveOperatorRequest{})), api.CodeConflict)
+		if _, err := s.Auth.As(local).RemoveOperator(ctx, "sso:ada", api.RemoveOperatorRequest{}); err != nil {
 			t.Error(err)
 		}
 	})

@@ -20,7 +20,7 @@ func TestFiltersResolveNamesOrFail(t *testing.T) {
 		p.OK(err)
 		n := labeled[0]
 		p.OK(ErrorOf(p.Admin.CreateOperator(ctx, api.CreateOperatorRequest{Name: "gone", Role: api.Viewer, Password: "a long enough password"})))
-		p.OK(p.Admin.RemoveOperator(ctx, "gone"))
+		p.OK(ErrorOf(p.Admin.RemoveOperator(ctx, "gone", api.RemoveOperatorRequest{})))
 
 		for f, want := range map[api.AuditFilter]string{
 			{Subject: n.Hostname, Kind: "node.label"}:                            "node/" + h.Node,

@@ -79,7 +79,7 @@ func TestRestoreRevivesNoCredential(t *testing.T) {
 		p.OK(ErrorOf(p.Admin.RotateKey(ctx, rotated.ID, api.KeyRotation{})))
 		p.OK(ErrorOf(p.Admin.ExpungeNode(ctx, stolen.Node, api.ExpungeRequest{Confirm: stolen.UUID, Reason: "stolen"})))
 		p.OK(ErrorOf(p.Admin.TransitionRegistration(ctx, disabled.UUID, lifecycle.Disable)))
-		p.OK(p.Admin.RemoveOperator(ctx, "removed"))
+		p.OK(ErrorOf(p.Admin.RemoveOperator(ctx, "removed", api.RemoveOperatorRequest{})))
 		p.OK(ErrorOf(p.Admin.ChangeOperator(ctx, "demoted", api.OperatorChange{Role: api.Viewer})))
 		p.OK(ErrorOf(p.Admin.ChangeOperator(ctx, "changed", api.OperatorChange{Password: "a new password, after a leak"})))
 

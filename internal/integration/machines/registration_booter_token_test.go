@@ -68,7 +68,7 @@ func TestBooterTokenEndsWithItsIssuersPermission(t *testing.T) {
 			joiners[name] = p.Anonymous.WithToken(token.APIKey())
 		}
 		p.OK(ErrorOf(p.Admin.ChangeOperator(ctx, "demoted", api.OperatorChange{Role: api.Maintainer})))
-		p.OK(p.Admin.RemoveOperator(ctx, "removed"))
+		p.OK(ErrorOf(p.Admin.RemoveOperator(ctx, "removed", api.RemoveOperatorRequest{})))
 		request := api.JoinRequest{Booter: "b2"}
 		p.WantProblem(ErrorOf(joiners["demoted"].JoinBooter(ctx, request)), api.CodeUnauthenticated)
 		p.WantProblem(ErrorOf(joiners["removed"].JoinBooter(ctx, request)), api.CodeUnauthenticated)

@@ -1,0 +1,182 @@
+package controlplane_test
+
+import (
+	"errors"
+	"slices"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
+	"muster.internal/client"
+	"muster.internal/internal/control/auth"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/proto/enrolltoken"
+)
+
+const colleaguePassword = "a colleague's password"
+
+// addAdmin creates an admin, and returns a client with a session of theirs.
+func addAdmin(p *Server, name string) *client.Client {
+	p.Helper()
+	p.OK(ErrorOf(p.Admin.CreateOperator(p.Context(), api.CreateOperatorRequest{Name: name, Role: api.Admin, Password: colleaguePassword})))
+	token := Must[api.Token](p)(p.Anonymous.Login(p.Context(), api.Login{Name: name, Password: colleaguePassword}))
+	return p.Anonymous.WithToken(token.Token)
+}
+
+func wantListed(p *Server, what string, all []api.CreatedAccess, want ...string) {
+	p.Helper()
+	var got []string
+	for _, a := range all {
+		got = append(got, a.Subject)
+	}
+	if diff := cmp.Diff(slices.Sorted(slices.Values(want)), slices.Sorted(slices.Values(got))); diff != "" {
+		p.Errorf("the removal %s other access (-want +got):\n%s", what, diff)
+	}
+}
+
+func TestRemovalRevokesTheAccessThatAnOperatorCreated(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx, maria := p.Context(), addAdmin(p, "maria")
+		created := Must[api.CreatedKey](p)(maria.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull}))
+		rotated := Must[api.CreatedKey](p)(maria.RotateKey(ctx, createKey(p).ID, api.KeyRotation{}))
+		overlapping := Must[api.CreatedKey](p)(maria.RotateKey(ctx, createKey(p).ID, api.KeyRotation{}))
+		p.OK(ErrorOf(p.Admin.RotateKey(ctx, overlapping.ID, api.KeyRotation{Overlap: 3600})))
+		rotatedSince := Must[api.CreatedKey](p)(maria.RotateKey(ctx, createKey(p).ID, api.KeyRotation{}))
+		rotatedSince = Must[api.CreatedKey](p)(p.Admin.RotateKey(ctx, rotatedSince.ID, api.KeyRotation{}))
+		foreign := createKey(p)
+		token := Must[api.IssuedEnrollmentToken](p)(maria.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{}))
+		foreignToken := Must[api.IssuedEnrollmentToken](p)(p.Admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{}))
+		p.OK(ErrorOf(maria.OpenWindow(ctx, api.AutoApproveWindow, api.OpenWindowRequest{Duration: 3600})))
+
+		preview := Must[api.OperatorRemoval](p)(p.Admin.PreviewOperatorRemoval(ctx, "maria", api.RemoveOperatorRequest{}))
+		if _, err := p.Admin.RemoveOperator(api.WithDryRun(ctx), "maria", api.RemoveOperatorRequest{}); !errors.Is(err, api.ErrDryRun) {
+			p.Fatalf("the dry run returned %v, want %v", err, api.ErrDryRun)
+		}
+		p.OK(tryKey(p, created.Secret))
+
+		removal := Must[api.OperatorRemoval](p)(p.Admin.RemoveOperator(ctx, "maria", api.RemoveOperatorRequest{}))
+		if diff := cmp.Diff(preview, removal); diff != "" {
+			p.Errorf("the removal differs from its preview (-preview +removal):\n%s", diff)
+		}
+		wantListed(p, "revoked", removal.Revoked,
+			"key/"+created.ID, "key/"+rotated.ID, "key/"+overlapping.ID, "enrollment-token/"+token.ID, "window/auto-approve")
+		wantListed(p, "kept", removal.Kept)
+		for _, k := range []api.CreatedKey{created, rotated, overlapping} {
+			p.WantProblem(tryKey(p, k.Secret), api.CodeUnauthenticated)
+		}
+		p.OK(tryKey(p, rotatedSince.Secret))
+		p.OK(tryKey(p, foreign.Secret))
+		unused := Must[api.Page[api.EnrollmentToken]](p)(p.Admin.EnrollmentTokens(ctx, api.EnrollmentTokenFilter{State: api.TokenUnused})).Items
+		if len(unused) != 1 || unused[0].ID != foreignToken.ID {
+			p.Errorf("the unused tokens are %+v, want only %s", unused, foreignToken.ID)
+		}
+		if w := Must[api.Window](p)(p.Admin.Window(ctx, api.AutoApproveWindow)); w.Open {
+			p.Errorf("the window is still open: %+v", w)
+		}
+	})
+}
+
+func TestRemovalWithKeepKeysStillRevokesTokens(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx, maria := p.Context(), addAdmin(p, "maria")
+		key := Must[api.CreatedKey](p)(maria.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull}))
+		token := Must[api.BooterToken](p)(maria.IssueBooterToken(ctx, api.BooterNetworks{}))
+
+		removal := Must[api.OperatorRemoval](p)(p.Admin.RemoveOperator(ctx, "maria", api.RemoveOperatorRequest{KeepKeys: true}))
+		wantListed(p, "revoked", removal.Revoked, "key/"+token.KeyID)
+		wantListed(p, "kept", removal.Kept, "key/"+key.ID)
+		p.OK(tryKey(p, key.Secret))
+	})
+}
+
+func TestRemovalLeavesTheKeysOfBootersAndAgents(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx, maria, tom := p.Context(), addAdmin(p, "maria"), addAdmin(p, "tom")
+		p.Admin = maria
+		p.NewAgent(1)
+		token := Must[enrolltoken.Token](p)(enrolltoken.Decode(Must[api.BooterToken](p)(maria.IssueBooterToken(ctx, api.BooterNetworks{})).Token))
+		p.OK(ErrorOf(p.Anonymous.WithToken(token.APIKey()).JoinBooter(ctx, api.JoinRequest{Booter: "b2"})))
+		for _, k := range Must[api.Page[api.APIKey]](p)(maria.Keys(ctx, api.KeyFilter{Scope: api.ScopeBooter, Search: "booter b2"})).Items {
+			p.OK(ErrorOf(maria.RotateKey(ctx, k.ID, api.KeyRotation{})))
+		}
+		p.Admin = tom
+		before := len(MustList(p, tom.Keys))
+
+		removal := Must[api.OperatorRemoval](p)(tom.RemoveOperator(ctx, "maria", api.RemoveOperatorRequest{}))
+		wantListed(p, "revoked", removal.Revoked)
+		if after := len(MustList(p, tom.Keys)); after != before {
+			p.Errorf("%d keys are left, want all %d", after, before)
+		}
+	})
+}
+
+func TestRemovalListsTheAccountsAndWebhooksThatItKeeps(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx, maria := p.Context(), addAdmin(p, "maria")
+		for _, name := range []string{"unchanged", "changed"} {
+			p.OK(ErrorOf(maria.CreateOperator(ctx, api.CreateOperatorRequest{Name: name, Role: api.Admin, Password: colleaguePassword})))
+		}
+		p.OK(ErrorOf(p.Admin.ChangeOperator(ctx, "unchanged", api.OperatorChange{Role: api.Viewer})))
+		p.OK(ErrorOf(p.Admin.ChangeOperator(ctx, "changed", api.OperatorChange{Password: "a password that she lacks"})))
+		hook := api.AddWebhookRequest{Name: "chat", URL: "https://chat.example.com/hook"}
+		p.OK(ErrorOf(p.Control.Webhooks.SaveWebhook(ctx, p.Clock(), api.Caller{Operator: "maria", Role: api.Admin}, hook)))
+
+		removal := Must[api.OperatorRemoval](p)(p.Admin.RemoveOperator(ctx, "maria", api.RemoveOperatorRequest{}))
+		wantListed(p, "kept", removal.Kept, "operator/unchanged", "webhook/chat")
+	})
+}
+
+func TestRemovalBySingleSignOnRevokesKeys(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx := t.Context()
+		user := auth.SSOUser{Issuer: "https://a", Subject: "1", Username: "maria", Role: api.Admin}
+		token := Must[api.Token](t)(s.Auth.LoginSSO(ctx, StartTime, "", user))
+		maria := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, token.Token, ""))
+		key := Must[api.CreatedKey](t)(s.At(StartTime, maria).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull}))
+
+		user.Role = ""
+		WantCode(t, ErrorOf(s.Auth.LoginSSO(ctx, StartTime, "", user)), api.CodeForbidden)
+		WantCode(t, ErrorOf(s.CallerOf(ctx, StartTime, key.Secret, "")), api.CodeUnauthenticated)
+	})
+}
+
+func TestRequestFromBeforeARemovalCreatesNoAccess(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx := t.Context()
+		account := api.CreateOperatorRequest{Name: "ada", Role: api.Admin, Password: colleaguePassword}
+		Must[api.Operator](t)(s.At(StartTime, Ada).CreateOperator(ctx, account))
+		key := Must[api.CreatedKey](t)(s.At(StartTime, Ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull}))
+		account.Name = "maria"
+		Must[api.Operator](t)(s.At(StartTime, Ada).CreateOperator(ctx, account))
+		token := Must[api.Token](t)(s.Auth.LoginWithPassword(ctx, StartTime, "", api.Login{Name: "maria", Password: colleaguePassword}))
+		caller := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, token.Token, ""))
+		Must[api.OperatorRemoval](t)(s.At(StartTime, Ada).RemoveOperator(ctx, "maria", api.RemoveOperatorRequest{}))
+
+		late := s.At(StartTime, caller)
+		_, _, tokenErr := s.Registration.CreateEnrollmentToken(ctx, StartTime, caller, api.IssueEnrollmentTokenRequest{})
+		for operation, err := range map[string]error{
+			"CreateKey":             ErrorOf(late.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull})),
+			"RotateKey":             ErrorOf(late.RotateKey(ctx, key.ID, api.KeyRotation{})),
+			"CreateOperator":        ErrorOf(late.CreateOperator(ctx, account)),
+			"ChangeOperator":        ErrorOf(late.ChangeOperator(ctx, "ada", api.OperatorChange{Password: colleaguePassword})),
+			"OpenWindow":            ErrorOf(late.OpenWindow(ctx, api.AutoApproveWindow, api.OpenWindowRequest{Duration: 60})),
+			"CreateEnrollmentToken": tokenErr,
+		} {
+			if !api.IsCode(err, api.CodeUnauthenticated) {
+				t.Errorf("%s returned %v, want the code %s", operation, err, api.CodeUnauthenticated)
+			}
+		}
+	})
+}
+
+// The removal of an operator does not look for access that was created with one of their keys.
+func TestNoKeyMayCreateAccess(t *testing.T) {
+	for _, scope := range api.GrantableScopes() {
+		for _, action := range []api.Action{api.ActKeyManage, api.ActOperatorManage, api.ActEnrollmentChange, api.ActWebhookManage} {
+			if (api.Caller{KeyID: "key", Scope: scope}).May(action) {
+				t.Errorf("a key of scope %s has the permission %s, so findCreatedAccess must follow keys", scope, action)
+			}
+		}
+	}
+}
