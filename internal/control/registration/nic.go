@@ -159,6 +159,31 @@ func resetBootRecord(t *store.Tx, mac, otherUUID string) error {
 	return c.Save(lifecycle.MoveNIC, db.Detail{"state": c.Record.State, "address": c.Record.Address, "from": otherUUID})
 }
 
+// isEnabledByApproval reports whether the approval of m's setup enables the boot record r. It does so if
+// the machine has booted from that NIC, and the record was disabled since, as by forgetting the machine.
+// The records of other NICs may have been disabled on purpose.
+func isEnabledByApproval(m *store.Machine, r *store.BootRecord) bool {
+	hasBootedFromIt := r.MAC == m.Registration.AnnouncedMAC && r.Address != ""
+	isOfOtherMachine := r.ServerUUID != "" && r.ServerUUID != m.UUID
+	return r.State == api.BootDecommissioned && hasBootedFromIt && !isOfOtherMachine
+}
+
+// enableBootNIC makes sure that a machine whose setup has just been approved is served at its next boot.
+func enableBootNIC(t *store.Tx, m *store.Machine) error {
+	i := slices.IndexFunc(m.BootRecords, func(r *store.BootRecord) bool { return isEnabledByApproval(m, r) })
+	if i < 0 {
+		return nil
+	}
+	c := &netboot.BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
+	if _, err := c.Transition(lifecycle.Reactivate, lifecycle.Facts{}); err != nil {
+		return err
+	}
+	if err := c.Enroll(); err != nil {
+		return err
+	}
+	return c.Save(lifecycle.Enroll, db.Detail{"state": c.Record.State, "address": c.Record.Address})
+}
+
 // enrollNewNICs enrolls new NICs of a machine that is already set up, with the same image
 // as its other NICs. Nothing else would enroll them, because setup does not run again.
 // It skips a NIC that has no boot record, or whose MAC address is known to be used by many machines.

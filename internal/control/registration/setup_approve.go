@@ -98,7 +98,7 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 			if b.MAC == in.MAC && b.Address != "" && b.Address == m.Registration.SourceAddress {
 				in.BootRecord = &b.BootRecord
 			}
-			if b.State == api.BootDecommissioned {
+			if b.State == api.BootDecommissioned && !isEnabledByApproval(m, b) {
 				in.Warnings = append(in.Warnings, fmt.Sprintf("NIC %[1]s is decommissioned and will not boot after the setup; "+
 					"if the machine boots from it, first run muster boot enable %[1]s", b.MAC))
 			}
@@ -290,6 +290,9 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 		return grant, err
 	}
 	if err := saveInstall(t, m, a); err != nil {
+		return grant, err
+	}
+	if err := enableBootNIC(t, m); err != nil {
 		return grant, err
 	}
 	return api.SetupGrant{Registration: r.Registration, OperationID: r.OperationID, Attempt: r.SetupAttempt, Deadline: a.Deadline}, nil
