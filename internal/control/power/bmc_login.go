@@ -124,6 +124,8 @@ func (r refusals) end() string { return r.lastAt.Add(bmc.LockoutWindow).UTC().Fo
 //     which is powering a node off to be sure that it has stopped.
 //   - If only other passwords than the stored one were refused, fencing gets an attempt beyond the limit. So
 //     an admin who mistypes a password cannot block fencing.
+//   - Fencing also gets one if no login was refused since the machine's expunge. Every fence thus gets an
+//     attempt, although the strictest BMCs lock the account if they refuse that too.
 //   - Once the stored password has used up all attempts (see refusals.outdated), it gets only one attempt in
 //     each later window. The other attempt remains for an admin who enters a new password.
 type loginRecord struct {
@@ -164,9 +166,15 @@ func (l *loginRecord) Lock(ctx context.Context) (unlock func(), _ error) {
 func (l *loginRecord) Check(ctx context.Context, isProven bool) (justRefused bool, _ error) {
 	l.proven, l.answered = isProven, false
 	exists := true
+	var tombstone *store.Tombstone
 	if err := l.s.Snapshot(ctx, "reading a BMC's refused logins", func(r *db.ReadTx) (err error) {
 		if l.bmc != nil {
 			if exists, err = r.Get(bmcExistsQuery, []any{l.bmc.ID}, new(int)); err != nil {
+				return err
+			}
+		}
+		if l.isFence {
+			if tombstone, err = store.FindTombstone(r, l.bmc.ServerUUID); err != nil {
 				return err
 			}
 		}
@@ -179,7 +187,9 @@ func (l *loginRecord) Check(ctx context.Context, isProven bool) (justRefused boo
 	now := l.s.Now()
 	age := max(now.Sub(l.seen.lastAt), 0)
 	onlyOthersRefused := isProven && l.seen.proven == 0
-	hasSpareAttempt := l.isFence && onlyOthersRefused
+	isFirstSinceExpunge := tombstone != nil && l.seen.lastAt.Before(tombstone.At)
+	hasSpareAttempt := l.isFence && (onlyOthersRefused || isFirstSinceExpunge)
+	keepsLastForAdmin := l.bmc != nil && l.seen.outdated && l.seen.proven > 0
 	switch {
 	case !exists: // the password that this connection has loaded may be outdated
 		return false, errors.New("the BMC was removed or confirmed again meanwhile")
@@ -188,7 +198,7 @@ func (l *loginRecord) Check(ctx context.Context, isProven bool) (justRefused boo
 	case l.seen.count >= bmc.MaxRefusedLogins && !hasSpareAttempt:
 		return false, fmt.Errorf("%w, so muster does not log in before %s, to keep the account from being locked%s",
 			bmc.ErrCredentials, l.seen.end(), l.describeRemedy())
-	case l.bmc != nil && l.seen.outdated && l.seen.proven > 0:
+	case keepsLastForAdmin && !hasSpareAttempt:
 		return false, fmt.Errorf("%w, so until %s muster keeps the last attempt for a new password; run muster machine bmc confirm %s",
 			bmc.ErrCredentials, l.seen.end(), l.bmc.MachineID())
 	case l.isPoll:

@@ -303,6 +303,36 @@ func TestOutdatedPasswordLeavesAnAttemptToAConfirmation(t *testing.T) {
 	r.OK(r.confirm())
 }
 
+// newExhaustedRack returns a rack whose BMC has refused the stored password as often as muster tries it.
+func newExhaustedRack(t *testing.T) *rack {
+	r := newRefusingRack(t)
+	r.Advance(bmc.LoginPause)
+	r.powerOff()
+	r.Advance(2 * time.Minute) // a failed power-off is not repeated at once
+	return r
+}
+
+func TestFenceGetsALoginAfterAllAttemptsAreUsed(t *testing.T) {
+	t.Parallel()
+	r := newExhaustedRack(t)
+	r.bmc.SetPassword("secret")
+	r.OK(ErrorOf(r.Admin.ExpungeNode(t.Context(), r.node, api.ExpungeRequest{Confirm: r.uuid, Reason: "burnt"})))
+	testbed.WaitFor(r, "the power-off", func() bool { return !r.power.PoweredOn() })
+}
+
+func TestFenceGetsOnlyOneLoginBeyondTheLimit(t *testing.T) {
+	t.Parallel()
+	r := newExhaustedRack(t)
+	r.OK(ErrorOf(r.Admin.ExpungeNode(t.Context(), r.node, api.ExpungeRequest{Confirm: r.uuid, Reason: "burnt"})))
+	testbed.WaitFor(r, "the fence to give up", func() bool {
+		o := r.readPower().Operation
+		return o.RequestedBy == api.SystemCaller.String() && strings.Contains(o.Error, "does not log in before")
+	})
+	if got, want := r.query(refusalsQuery), "3"; got != want {
+		t.Errorf("%s logins were refused, want %s", got, want)
+	}
+}
+
 func TestOnlyAFenceHasTheSpareAttempt(t *testing.T) {
 	t.Parallel()
 	r := newCheckedRack(NewServer(t, ""), redfish.Traits{LockAfter: 3})
