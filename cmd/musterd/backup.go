@@ -22,7 +22,7 @@ func newBackupCommand(cfg *control.Config, stdout, stderr io.Writer) *cobra.Comm
 		Long: "Writes the database, the CA, the master key, the images and the audit archives to FILE, which must not exist.\n" +
 			"musterd may be running. Use the same --dir, --store and --blobs as it does. The action is audited.\n" +
 			"If FILE is named muster-YYYY-MM-DD-HHMMSS.age, expired archives with such names are first deleted from its directory.\n" +
-			"The newest good one always stays, and so do those that were written with another host name or CA.",
+			"The newest good one always stays, and so do those of another installation, host name or CA.",
 		Args: cobra.ExactArgs(1),
 		RunE: runE(func(ctx context.Context, args []string) error {
 			recipients, err := backup.Recipients(publicKeys, passphraseFile)

@@ -154,18 +154,27 @@ func (b *backupJob) run(ctx context.Context, file string, keep time.Duration) (e
 }
 
 // describeOrigin returns a text that tells this installation's archives from those of others. It includes
-// the host's name, because a copy of an installation has the same CA. It does not open the database,
+// the host's name, because a copy of the state directory has the same ID. It does not open the database,
 // which can fail on a full disk.
 func describeOrigin(dir string) (string, error) {
 	host, err := os.Hostname()
 	if err != nil {
 		return "", err
 	}
-	cas, _ := pki.ReadDirectory(filepath.Join(dir, "tls")) // a damaged copy of the CA must not prevent a backup
-	if len(cas) == 0 {
-		return "host " + host, nil
+	id, err := backup.ReadInstallationID(dir)
+	if err != nil {
+		return "", err
 	}
-	return fmt.Sprintf("host %s, CA sha256:%s", host, cas[len(cas)-1].Fingerprint()), nil
+	origin := "host " + host
+	cas, _ := pki.ReadDirectory(filepath.Join(dir, "tls")) // a damaged copy of the CA must not prevent a backup
+	if len(cas) > 0 {
+		origin += ", CA sha256:" + cas[len(cas)-1].Fingerprint()
+	}
+	// An installation without an ID keeps the origin under which its earlier archives are recorded.
+	if id != "" {
+		origin += ", installation " + id
+	}
+	return origin, nil
 }
 
 // maxBackupAttempts limits how often a backup starts over. Removing an image or a package deletes its

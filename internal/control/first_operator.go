@@ -8,6 +8,7 @@ import (
 	"os"
 
 	"muster.internal/internal/control/auth"
+	"muster.internal/internal/control/backup"
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/statedir"
 	"muster.internal/internal/sys/atomicfile"
@@ -19,9 +20,10 @@ func CheckSSHKeys(keys ...string) error {
 	return err
 }
 
-// createFirstOperator creates the first operator if there are none. The generated password is not printed,
-// because a service's output ends up in logs. It is saved only in the first-login file in the state
-// directory. The file is written first, so a crash cannot leave an operator whose password is unknown.
+// createFirstOperator creates the first operator if there are none, which means that the installation is
+// new and needs an ID too. The generated password is not printed, because a service's output ends up in
+// logs. It is saved only in the first-login file in the state directory. The file is written first, so a
+// crash cannot leave an operator whose password is unknown.
 func (c *Control) createFirstOperator(ctx context.Context) error {
 	ops, err := c.Auth.Operators(ctx)
 	if err != nil {
@@ -29,6 +31,9 @@ func (c *Control) createFirstOperator(ctx context.Context) error {
 	}
 	if len(ops) > 0 {
 		return nil
+	}
+	if err := backup.CreateInstallationID(c.cfg.Dir); err != nil {
+		return err
 	}
 	password, err := auth.NewPassword()
 	if err != nil {

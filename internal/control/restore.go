@@ -192,6 +192,9 @@ func (r *restoreJob) write(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := backup.CreateInstallationID(r.cfg.Dir); err != nil {
+		return err
+	}
 	if err := r.enterRecovery(ctx); err != nil {
 		return err
 	}

@@ -37,7 +37,7 @@ type Manifest struct {
 	CreatedAt  time.Time `json:"created_at"`
 	Migrations []int64   `json:"migrations"` // the schema migrations that had been applied to the database
 	Seq        int64     `json:"seq"`        // the sequence number of the last audit entry in the archive
-	// Origin names the host that wrote the archive, and its CA. Older archives lack it.
+	// Origin names the host that wrote the archive, its CA and its installation's ID. Older archives lack it.
 	Origin string `json:"origin,omitempty"`
 	// Missing describes the blobs that the database refers to, but that the archive lacks because they
 	// were not in their blob store.

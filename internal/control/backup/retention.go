@@ -143,7 +143,7 @@ func removeExpired(dir, owner string, archives []fs.FileInfo, expiry time.Time) 
 		if hashes[a.Name()] != "" {
 			own = append(own, a)
 		} else if a.ModTime().Before(expiry) {
-			errForeign = fmt.Errorf("%s, and possibly others, may belong to another installation, because no backup with this host name and CA "+
+			errForeign = fmt.Errorf("%s, and possibly others, may belong to another installation, because no backup of this one, with this host name and CA, "+
 				"recorded it; delete it when nobody needs it, and give each installation its own directory", a.Name())
 		}
 	}
