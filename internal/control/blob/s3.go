@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"net"
 	"net/http"
 	"net/url"
 	"os"
@@ -29,6 +30,9 @@ const (
 	partSize = 16 << 20
 	// requestTimeout bounds an operation that transfers no content.
 	requestTimeout = 30 * time.Second
+	// maxUploadSilence is how long an upload may make no progress. A server sends nothing while it stores
+	// a part or joins the parts, which can take minutes on slow disks.
+	maxUploadSilence = 10 * time.Minute
 	// abortTimeout is how long a canceled upload may take to delete its parts.
 	abortTimeout = 10 * time.Second
 )
@@ -36,6 +40,7 @@ const (
 // A bucket is a Store in S3-compatible storage.
 type bucket struct {
 	client       *minio.Client
+	uploader     *minio.Client // like client, but with newUploadTransport
 	name, prefix string
 }
 
@@ -61,11 +66,59 @@ func openBucket(location string) (*bucket, error) {
 	if key.AccessKeyID == "" || key.SecretAccessKey == "" {
 		return nil, noCredentials
 	}
-	client, err := minio.New(server.Host, &minio.Options{Creds: creds, Secure: server.Scheme == "https", Region: os.Getenv("AWS_REGION"), MaxRetries: 3})
+	options := minio.Options{Creds: creds, Secure: server.Scheme == "https", Region: os.Getenv("AWS_REGION"), MaxRetries: 3}
+	client, err := minio.New(server.Host, &options)
 	if err != nil {
 		return nil, fmt.Errorf("cannot use AWS_ENDPOINT_URL: %w", err)
 	}
-	return &bucket{client, u.Host, strings.Trim(path.Clean("/"+u.Path), "/")}, nil
+	if options.Transport, err = newUploadTransport(options.Secure, maxUploadSilence); err != nil {
+		return nil, err
+	}
+	uploader, err := minio.New(server.Host, &options)
+	if err != nil {
+		return nil, err
+	}
+	return &bucket{client, uploader, u.Host, strings.Trim(path.Clean("/"+u.Path), "/")}, nil
+}
+
+// newUploadTransport returns a transport whose requests fail only after no byte has been sent or received
+// for the time maxSilence. The S3 client's own transport waits one minute for a response, and forever for a
+// server that stops reading.
+func newUploadTransport(isSecure bool, maxSilence time.Duration) (*http.Transport, error) {
+	transport, err := minio.DefaultTransport(isSecure)
+	if err != nil {
+		return nil, err
+	}
+	transport.ResponseHeaderTimeout = 0
+	dial := transport.DialContext
+	transport.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := dial(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		return progressConn{conn, maxSilence}, nil
+	}
+	return transport, nil
+}
+
+// A progressConn postpones its deadline, for both directions, whenever it begins to read or write.
+type progressConn struct {
+	net.Conn
+	maxSilence time.Duration
+}
+
+func (c progressConn) Read(b []byte) (int, error) {
+	c.postponeDeadline()
+	return c.Conn.Read(b)
+}
+
+func (c progressConn) Write(b []byte) (int, error) {
+	c.postponeDeadline()
+	return c.Conn.Write(b)
+}
+
+func (c progressConn) postponeDeadline() {
+	_ = c.SetDeadline(time.Now().Add(c.maxSilence)) // fails only if the connection is closed, which the next call reports
 }
 
 // parseBucketURL parses a URL of the form s3://BUCKET[/PREFIX].
@@ -91,7 +144,7 @@ func parseEndpoint(text string) (u *url.URL, ok bool) {
 
 // sub returns the store in the subdirectory name of b.
 func (b *bucket) sub(name string) *bucket {
-	return &bucket{b.client, b.name, path.Join(b.prefix, name)}
+	return &bucket{b.client, b.uploader, b.name, path.Join(b.prefix, name)}
 }
 
 func (b *bucket) String() string { return "s3://" + b.name + "/" + b.prefix }
@@ -138,7 +191,7 @@ func (b *bucket) Put(ctx context.Context, digest string, size int64, r io.Reader
 	// Content-MD5 detects corruption of a part in transit. Every server supports it, which is not true
 	// of the alternative, chunks signed with SHA-256.
 	options := minio.PutObjectOptions{PartSize: partSize, SendContentMd5: true, DisableContentSha256: true}
-	_, err = b.client.PutObject(upload, b.name, key, content, size, options)
+	_, err = b.uploader.PutObject(upload, b.name, key, content, size, options)
 	if content.Err() != nil {
 		return content.Err() // the content is at fault, not the server
 	}
