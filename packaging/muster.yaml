@@ -128,6 +128,7 @@ contents:
     packager: deb
     file_info: {mode: 0644}
 scripts:
+  preinstall: packaging/muster.preinstall
   postinstall: packaging/muster.postinstall
   preremove: packaging/muster.preremove
   postremove: packaging/muster.postremove

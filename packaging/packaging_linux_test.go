@@ -72,20 +72,27 @@ func TestNewAccountsTakeOverOldState(t *testing.T) {
 	}
 }
 
-func TestInstallWarnsOfLoginAccount(t *testing.T) {
-	script, err := os.ReadFile("muster.postinstall")
+func TestInstallRefusesLoginAccount(t *testing.T) {
+	script, err := os.ReadFile("muster.preinstall")
 	if err != nil {
 		t.Fatal(err)
 	}
-	local := strings.NewReplacer("/run/systemd/system", "/dev/null", "systemd-sysusers", "true").Replace(string(script))
-	for shell, want := range map[string]bool{"/bin/bash": true, "": true, "/usr/sbin/nologin": false, "/bin/false": false} {
-		fakes := `id() { :; }; getent() { echo "$2:x:1000:1000::/home/$2:` + shell + "\"; }\n"
-		out, err := exec.Command("sh", "-c", fakes+local).CombinedOutput()
-		if err != nil {
-			t.Fatalf("%v: %s", err, out)
-		}
-		if strings.Contains(string(out), "the account musterd has a login shell") != want {
-			t.Errorf("with the shell %q: got %q", shell, out)
+	for _, c := range []struct {
+		action, entry string
+		wantRefusal   bool
+	}{
+		{"install", "", false},
+		{"install", "musterd:x:1000:1000::/home/musterd:/bin/bash", true},
+		{"install", "musterd:x:1000:1000::/home/musterd:", true},
+		{"upgrade", "musterd:x:999:999::/var/lib/musterd:/usr/sbin/nologin", false},
+		{"upgrade", "musterd:x:999:999::/var/lib/musterd:/bin/false", false},
+		{"abort-upgrade", "musterd:x:1000:1000::/home/musterd:/bin/bash", false},
+	} {
+		fakeGetent := "getent() { echo " + c.entry + "; }\n"
+		out, err := exec.Command("sh", "-c", fakeGetent+string(script), "preinstall", c.action).CombinedOutput()
+		namesAccount := strings.Contains(string(out), "the account musterd has a login shell")
+		if (err != nil) != c.wantRefusal || namesAccount != c.wantRefusal {
+			t.Errorf("%s with the account %q: got %v and %q, want a refusal: %v", c.action, c.entry, err, out, c.wantRefusal)
 		}
 	}
 }
