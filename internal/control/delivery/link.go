@@ -17,7 +17,7 @@ import (
 
 var (
 	linksByNodeQuery = db.DefineBatch("links/some", func(n int) string {
-		return `SELECT node_id, linked_at, polled_at FROM node_links WHERE node_id IN (` + store.Placeholders(1, n) + `)`
+		return `SELECT node_id, linked_at, polled_at, boot_id FROM node_links WHERE node_id IN (` + store.Placeholders(1, n) + `)`
 	})
 	putLinksQuery = db.DefineBatch("links/put", func(n int) string {
 		return `
@@ -85,11 +85,14 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []presence.
 		type link struct{ at, polledAt int64 }
 		stored := map[string]link{}
 		if err := t.EachBatch(linksByNodeQuery, keys, func(scan db.Scan) error {
-			var id string
+			var id, bootID string
 			var l link
-			err := scan(&id, &l.at, &l.polledAt)
+			if err := scan(&id, &l.at, &l.polledAt, &bootID); err != nil {
+				return err
+			}
 			stored[id] = l
-			return err
+			s.Presence.NoteStoredPoll(id, presence.StoredPoll{BootID: bootID, PolledAt: db.FromMicros(l.polledAt)})
+			return nil
 		}); err != nil {
 			return err
 		}

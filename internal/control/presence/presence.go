@@ -4,7 +4,6 @@ package presence
 
 import (
 	"cmp"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -74,6 +73,11 @@ type nodePresence struct {
 	// earlierBoots has the boot IDs of earlier polls. A machine never returns to a boot ID, so one that returns
 	// shows a second machine. That ID and those that were seen since then move to overlappingBoots.
 	earlierBoots, overlappingBoots []string
+	bootSince                      time.Time // when the first poll with the current boot ID began
+	// otherBoot is the latest poll with another boot ID that another replica has saved since then.
+	// otherBootIsLive is set once there have been two such polls.
+	otherBoot       StoredPoll
+	otherBootIsLive bool
 
 	latest   int       // number of the latest poll
 	polledAt time.Time // when the latest poll began
@@ -159,7 +163,7 @@ func (p *Tracker) BeginPoll(now func() time.Time, node string, reported api.Link
 		p.Changes.Add(1)
 	}
 
-	revealsCopy := n.recordBoot(reported.BootID)
+	revealsCopy := n.recordBoot(now(), reported.BootID)
 	n.skew = skew
 	n.request = stored
 	n.last = now()
@@ -168,38 +172,6 @@ func (p *Tracker) BeginPoll(now func() time.Time, node string, reported api.Link
 	n.broken = false
 	n.recordEvidence(reported) // note whether the poll answers a health probe
 	return &Poll{p: p, n: n, now: now, number: n.latest, AnswersProbe: reported.Probed, RevealsCopy: revealsCopy}, nil
-}
-
-// maxBoots limits each of a node's lists of boot IDs.
-const maxBoots = 8
-
-// recordBoot notes the boot ID of a poll that is about to become the latest. It reports whether that boot is
-// newly found to run at the same time as another.
-func (n *nodePresence) recordBoot(boot string) (overlaps bool) {
-	previous := n.request.BootID
-	if boot == previous || previous == "" {
-		return false
-	}
-	if !slices.Contains(n.overlappingBoots, previous) {
-		n.earlierBoots = keepLast(append(n.earlierBoots, previous))
-	}
-	since := slices.Index(n.earlierBoots, boot)
-	if since < 0 {
-		return false
-	}
-	n.overlappingBoots = keepLast(append(n.overlappingBoots, n.earlierBoots[since:]...))
-	n.earlierBoots = nil
-	return true
-}
-
-func keepLast(boots []string) []string { return boots[max(0, len(boots)-maxBoots):] }
-
-// HasOverlapped reports whether a node's boot is known to have run at the same time as another.
-func (p *Tracker) HasOverlapped(node, bootID string) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	n := p.nodes[node]
-	return n != nil && slices.Contains(n.overlappingBoots, bootID)
 }
 
 // CheckPollRate returns the problem with which BeginPoll would refuse a node's poll, and records nothing.

@@ -98,3 +98,48 @@ func TestCopyOfANodeIsReportedAndCompletesNoReboot(t *testing.T) {
 		}
 	})
 }
+
+// newPairWithMachine returns two replicas whose caller names its machine, as an authenticated node does.
+func newPairWithMachine(t *testing.T) *ReplicaPair {
+	f := NewReplicaPair(t)
+	n, err := f.A.Nodes.LoadNode(t.Context(), f.Node.NodeID)
+	f.OK(err)
+	f.Node.ServerUUID = n.ServerUUID
+	return f
+}
+
+// pollAndSave makes a machine with the given boot ID poll the replica c, which then saves that.
+func pollAndSave(f *ReplicaPair, c *control.Features, boot string) {
+	f.Helper()
+	f.Poll(c, api.LinkPoll{Capability: api.Capability, BootID: boot, Missed: true}).End()
+	f.OK(c.Delivery.SaveLinks(f.Context()))
+}
+
+func wantAnomaly(f *ReplicaPair, want string) {
+	f.Helper()
+	machines, err := api.All(f.Context(), f.A.As(Root).Machines, api.MachineFilter{})
+	f.OK(err)
+	if got := machines[0].Case; got != want {
+		f.Errorf("the anomaly is %q, want %q", got, want)
+	}
+}
+
+func TestCopyOfANodeOnAnotherReplicaIsReported(t *testing.T) {
+	f := newPairWithMachine(t)
+	for range 4 {
+		pollAndSave(f, f.A, "original")
+		pollAndSave(f, f.B, "copy")
+	}
+	wantAnomaly(f, "key_moved")
+}
+
+func TestRebootsBetweenReplicasAreNoCopy(t *testing.T) {
+	f := newPairWithMachine(t)
+	for _, boot := range []string{"first", "second", "third"} {
+		for _, c := range []*control.Features{f.A, f.B, f.B, f.A, f.B} {
+			pollAndSave(f, c, boot)
+			f.OK(f.A.Delivery.SaveLinks(f.Context()))
+		}
+	}
+	wantAnomaly(f, "")
+}
