@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"muster.internal/api"
 )
@@ -23,6 +24,8 @@ type Trust struct {
 	// that a machine with a wrong clock can fetch the time. Do not send secrets through such a
 	// client.
 	AnyTime bool
+	// VerifyAt, unless it is zero, replaces the current time when the server's certificate is verified by CA.
+	VerifyAt time.Time
 	// Pair is the client certificate and key of a node. To change it, create a new
 	// Client.
 	Pair *tls.Certificate
@@ -70,6 +73,9 @@ func (t Trust) TLSConfig() (*tls.Config, error) {
 	switch {
 	case len(t.CA) > 0:
 		conf.RootCAs = roots
+		if !t.VerifyAt.IsZero() {
+			conf.Time = func() time.Time { return t.VerifyAt }
+		}
 	case t.Fingerprint != "":
 		conf.InsecureSkipVerify = true // verifyPinned verifies instead
 		conf.VerifyConnection = func(cs tls.ConnectionState) error { return verifyPinned(cs, pins, t.AnyTime) }

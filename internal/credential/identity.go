@@ -135,6 +135,20 @@ func (id Identity) Valid(now time.Time) bool {
 	return id.Certificate != nil && now.Before(id.Certificate.NotAfter)
 }
 
+// VerificationTime returns the time as of which a node verifies the control plane's certificate, given the
+// reading of its own clock. That clock may be years ahead, so the result is at most the time at which the
+// control plane issued the node's certificate. Each renewal advances it, so expired server certificates
+// are still refused in the end. It is zero if the node has no certificate.
+func (id Identity) VerificationTime(now time.Time) time.Time {
+	if id.Certificate == nil {
+		return time.Time{}
+	}
+	if now.Before(id.Certificate.NotBefore) {
+		return now
+	}
+	return id.Certificate.NotBefore
+}
+
 // Drop removes a credential or identity file, if it exists.
 func Drop(path string) error {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {

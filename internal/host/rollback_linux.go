@@ -201,7 +201,7 @@ func openNodeClient(dir string) (remote *client.Client, ca []byte, err error) {
 	if id.Certificate == nil {
 		return nil, nil, errNoCertificate
 	}
-	remote, err = newCommandClient(dir, c, client.Trust{CA: []byte(c.CA), Pair: id.TLS()})
+	remote, err = newCommandClient(dir, c, client.Trust{CA: []byte(c.CA), Pair: id.TLS(), VerifyAt: id.VerificationTime(time.Now())})
 	return remote, []byte(c.CA), err
 }
 

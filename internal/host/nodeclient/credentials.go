@@ -311,7 +311,11 @@ func (c *Client) ConfirmStopped() (api.StopReceipt, error) {
 // trust returns the TLS settings for a client of the control plane. If the client learns that the CA was
 // rotated, it leaves the new CA in c.newCA for saveNewCA.
 func (c *Client) trust() client.Trust {
-	return client.Trust{CA: []byte(c.credential.CA), OnChange: func(ca []byte) { c.newCA.Store(&ca) }}
+	return client.Trust{
+		CA:       []byte(c.credential.CA),
+		VerifyAt: c.identity.VerificationTime(c.config.Clock.Moment().Wall),
+		OnChange: func(ca []byte) { c.newCA.Store(&ca) },
+	}
 }
 
 // saveNewCA saves a rotated CA with the credential, if a client has learned of one, and recreates the client
