@@ -194,6 +194,7 @@ func Operations() []*Operation {
 		OpOperators,
 		OpCreateOperator,
 		OpChangeOperator,
+		OpPreviewOperatorRemoval,
 		OpRemoveOperator,
 		OpChangePassword,
 		OpPackages,
