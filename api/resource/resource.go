@@ -83,6 +83,9 @@ type Declaration struct {
 	// GiveUp lists the resources that an operator has told the agent to stop trying to remove or
 	// stop. The agent fills this field in, and it is neither sent nor saved.
 	GiveUp []Ref `json:"-"`
+	// NetworkOnTrial means that the declaration changes the network, and that the agent reverts the change if
+	// it fails. The agent fills this field in, and it is neither sent nor saved.
+	NetworkOnTrial bool `json:"-"`
 	// IsPatching means that package updates are being installed, so that an apply only stops workloads
 	// and revokes access. The agent fills this field in, and it is neither sent nor saved.
 	IsPatching bool `json:"-"`

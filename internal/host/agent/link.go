@@ -316,6 +316,10 @@ func (n *node) apply(trigger string) {
 		d = new(*d)
 		d.Confirm = pending.Within.String()
 	}
+	if pending := n.state.PendingConfirm; pending != nil && d.ChangesNetwork(pending.Before) {
+		d = new(*d)
+		d.NetworkOnTrial = true
+	}
 	if len(n.giveUp) > 0 {
 		d = new(*d)
 		d.GiveUp = n.giveUp

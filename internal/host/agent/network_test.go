@@ -1,8 +1,10 @@
 package agent
 
 import (
+	"fmt"
 	"maps"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -108,5 +110,30 @@ func TestFailedRevertOfNetworkIsRetriedSoon(t *testing.T) {
 	runAgent(failingLink{l, resource.Line{Ref: resource.NetworkRef, Outcome: resource.OutcomeFailed}, []string{"1", "2"}})
 	if log := strings.Join(l.log, "\n"); !regexp.MustCompile(`(?s)apply 1 revert.*apply 1 timer`).MatchString(log) {
 		t.Errorf("no second attempt within 3 minutes:\n%s", log)
+	}
+}
+
+// A trialRecorder records, for each apply, its MTU and whether its network was on trial.
+type trialRecorder struct {
+	failingLink
+	applies *[]string
+}
+
+func (l trialRecorder) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
+	*l.applies = append(*l.applies, fmt.Sprint(d.Network().Ethernets["eno1"].MTU, " ", d.NetworkOnTrial))
+	return l.failingLink.Apply(d, trigger)
+}
+
+// The driver may refuse a network that is on trial, and so must never take a revert or a repair for one.
+func TestOnlyAChangedNetworkIsOnTrial(t *testing.T) {
+	l := newFakeLink(serving(withNetwork(2, 9000)))
+	l.saved = stateWith(withNetwork(1, 1500))
+	l.saved.PendingConfirm = nil
+	var applies []string
+	refusal := resource.Line{Ref: resource.NetworkRef, Outcome: resource.OutcomeFailed}
+	runAgent(trialRecorder{failingLink{l, refusal, []string{"2"}}, &applies})
+	slices.Sort(applies)
+	if got, want := slices.Compact(applies), []string{"1500 false", "9000 true"}; !slices.Equal(got, want) {
+		t.Errorf("the applies were %q, want %q", got, want)
 	}
 }

@@ -140,7 +140,11 @@ func newDrivers(m *Resources) map[resource.Kind]driver {
 			halt:    guests.Halt,
 			pause:   guests.pause,
 		},
-		resource.KindNetwork: newNetworkDriver(),
+		resource.KindNetwork: {
+			read:   func(string) (resource.State, error) { return m.network.Read() },
+			put:    m.network.put,
+			remove: func(string) error { return m.network.Remove() },
+		},
 		resource.KindDisk: {
 			read: m.disks.Read,
 			put: func(r *resource.Resource, _ string, current resource.State) error {
@@ -176,6 +180,7 @@ type Resources struct {
 	packages   *packages.Driver
 	accounts   *accounts.Driver
 	guests     *vmDriver
+	network    *networkDriver
 
 	users, groups *passwd.Cache // shared by paths and accounts
 }
@@ -226,6 +231,7 @@ func NewResources(c Config) (*Resources, error) {
 		packages:   cmp.Or(c.Packages, packages.New().CancelWith(ctx)),
 		accounts:   accounts.New(c.Originals, users, groups),
 		guests:     &vmDriver{Host: c.Guests, ctx: ctx},
+		network:    newNetworkDriver(),
 		users:      users,
 		groups:     groups,
 	}
@@ -269,6 +275,7 @@ func (m *Resources) Expect(d *resource.Declaration, names map[string]string) {
 	m.packages.Expect(d)
 	m.accounts.Expect(d)
 	m.guests.declaration = d
+	m.network.isOnTrial = d.NetworkOnTrial
 }
 
 // OrderBoot implements agent.BootOrderer.
@@ -312,6 +319,8 @@ func (m *Resources) Remarks(ref resource.Ref) []string {
 		return m.containers.TakeRemarks(ref.Key())
 	case kind == resource.KindDisk:
 		return m.disks.Remarks.Take(ref.Key())
+	case kind == resource.KindNetwork:
+		return m.network.takeRemarks()
 	}
 	return nil
 }

@@ -11,7 +11,7 @@ import (
 
 // Every kind has a driver with the operations that the removal table needs.
 func TestDriversCoverEveryKind(t *testing.T) {
-	drivers := newDrivers(&Resources{guests: &vmDriver{}})
+	drivers := newDrivers(&Resources{guests: &vmDriver{}, network: newNetworkDriver()})
 	for _, kind := range resource.Kinds {
 		if kind == resource.KindAction {
 			continue

@@ -1,11 +1,12 @@
 package network
 
 import (
+	"cmp"
 	"errors"
+	"fmt"
 	"net/netip"
 	"os"
 	"path/filepath"
-	"reflect"
 	"slices"
 	"strings"
 
@@ -20,33 +21,173 @@ const (
 	keepLinkSuffix = ".network.d/keep.conf"
 )
 
-// undisturbedLinks returns the IDs of the interfaces that n declares as the record old does, and that are
-// as declared. They keep the addresses and routes of other programs. On any other interface, those could make
-// a broken configuration seem to work.
-func (k kernel) undisturbedLinks(old *record, n *resource.Network) map[string]bool {
-	if !old.Active {
-		return nil // an interrupted change may have left addresses of the configuration before it
+// A foreignItem is an address or a static route that another program, such as keepalived, has added to an interface.
+type foreignItem struct {
+	name    string     // see describeAddress and describeRoute
+	localIP netip.Addr // the address itself, or the route's gateway if it has one
+}
+
+func (d *device) describeAddress(a address) string {
+	return fmt.Sprintf("the address %s on %s", a.Prefix, d.name)
+}
+
+func (d *device) describeRoute(r route) string { return fmt.Sprintf("the route %s on %s", r, d.name) }
+
+// foreignOn returns what other programs have added to d. old is the previous configuration, and the argument
+// before is its declaration of d. Either may be nil. inFiles is the result of Host.prefixesInFiles.
+func foreignOn(d *device, old *record, before *resource.Link, inFiles map[string]bool) (all []foreignItem) {
+	// The first address with a subnet is the machine's own, also if ifupdown or an initrd has set it.
+	first := slices.IndexFunc(d.addresses, func(a address) bool { return a.Addr().IsGlobalUnicast() && !a.IsSingleIP() })
+	for i, a := range d.addresses {
+		isOwn := a.dynamic || inFiles[a.Prefix.String()] || i == first
+		if before != nil {
+			isOwn = a.isAllowedOn(*before)
+		}
+		if !isOwn && a.Addr().IsGlobalUnicast() {
+			all = append(all, foreignItem{d.describeAddress(a), a.Addr()})
+		}
 	}
-	all := map[string]bool{}
-	for _, l := range n.Links() {
-		all[l.ID] = slices.ContainsFunc(old.Network.Links(), func(p resource.Link) bool { return reflect.DeepEqual(p, l) })
+	for _, r := range d.routes {
+		isOwn := inFiles[r.To] || r.To == anywhere(r.IsIPv6())
+		if before != nil {
+			isOwn = slices.ContainsFunc(before.AllRoutes(), r.matches)
+		}
+		if !isOwn && r.origin == fromStatic {
+			gateway, _ := netip.ParseAddr(r.Via) // it may have none
+			all = append(all, foreignItem{d.describeRoute(r), gateway})
+		}
 	}
-	for _, d := range k.differences(n) {
-		id, _ := splitField(d.Field)
-		all[id] = false
+	if old != nil && !old.Active {
+		// An interrupted change may have left addresses and routes of the configuration before it.
+		return slices.DeleteFunc(all, func(item foreignItem) bool { return !slices.Contains(old.Kept, item.name) })
 	}
 	return all
 }
 
-// keepForeign tells systemd-networkd to leave other programs' routes and rules alone, and their addresses on
-// the undisturbed interfaces. It is not told anything if no interface is undisturbed.
-func (h *Host) keepForeign(undisturbed map[string]bool) (err error) {
+// prefixesInFiles returns the addresses and destinations that the files of network manager m mention, whoever wrote them.
+func (h *Host) prefixesInFiles(m *manager) map[string]bool {
+	all := map[string]bool{}
+	for _, pattern := range m.allFiles {
+		names, _ := filepath.Glob(h.Root + pattern)
+		for _, name := range names {
+			text, _ := os.ReadFile(name) // an unreadable file configures nothing
+			for _, word := range strings.FieldsFunc(string(text), func(c rune) bool { return strings.ContainsRune("=,; \t\n", c) }) {
+				if prefix, err := netip.ParsePrefix(word); err == nil {
+					all[prefix.String()] = true
+				}
+			}
+		}
+	}
+	return all
+}
+
+// declaredAs returns the declaration of d in n, or nil.
+func (k kernel) declaredAs(n *resource.Network, d *device) *resource.Link {
+	for _, l := range n.Links() {
+		if slices.Contains(k.devices(n, l.ID), d) {
+			return &l
+		}
+	}
+	return nil
+}
+
+// sortForeign decides which addresses and routes of other programs survive the change from old, which may be nil,
+// to r. It records those in r, and returns the names of the others.
+func (h *Host) sortForeign(k kernel, old, r *record) (lost []string) {
+	previous := networkOf(old)
+	inFiles := h.prefixesInFiles(r.manager())
+	r.undisturbed = h.undisturbedLinks(k, old, r)
+	for _, d := range k.interfaces {
+		before, after := k.declaredAs(previous, d), k.declaredAs(r.Network, d)
+		if before == nil && after == nil {
+			continue
+		}
+		foreign := foreignOn(d, old, before, inFiles)
+		for _, item := range foreign {
+			switch {
+			case after != nil && d.declares(*after, item):
+			case after == nil, !r.undisturbed[after.ID], d.leavesSubnetOf(item, *after, foreign):
+				lost = append(lost, item.name)
+			default:
+				r.Kept = append(r.Kept, item.name)
+			}
+		}
+	}
+	return lost
+}
+
+// declares reports whether l, the declaration of d, takes the item over.
+func (d *device) declares(l resource.Link, item foreignItem) bool {
+	isAddress := func(a address) bool { return d.describeAddress(a) == item.name && a.isAllowedOn(l) }
+	isRoute := func(r route) bool {
+		return d.describeRoute(r) == item.name && slices.ContainsFunc(l.AllRoutes(), r.matches)
+	}
+	return slices.ContainsFunc(d.addresses, isAddress) || slices.ContainsFunc(d.routes, isRoute)
+}
+
+// leavesSubnetOf reports whether d, once it is declared as l, loses an address of its own in the subnet of the
+// item. The kernel may then remove the item. If it does not, the agent could reach the control plane through
+// the item, and confirm a configuration that does not work without it.
+func (d *device) leavesSubnetOf(item foreignItem, l resource.Link, foreign []foreignItem) bool {
+	return slices.ContainsFunc(d.addresses, func(a address) bool {
+		isForeign := slices.Contains(foreign, foreignItem{d.describeAddress(a), a.Addr()})
+		return !isForeign && !a.isAllowedOn(l) && a.Contains(item.localIP)
+	})
+}
+
+// undisturbedLinks returns, by ID, whether an interface of r can keep what other programs have added to it.
+// It cannot if it, or an interface below it, is set up anew.
+func (h *Host) undisturbedLinks(k kernel, old, r *record) map[string]bool {
+	m, n := r.manager(), r.Network
+	previous := networkOf(old)
+	disturbed := map[string]bool{}
+	for _, l := range n.Links() {
+		for _, d := range k.devices(n, l.ID) {
+			isRecreated := l.Type != resource.LinkEthernet && k.mustRecreate(d, l, previous, n)
+			getsNewMAC := l.Master == "" && cmp.Or(r.MACs[l.ID], d.mac) != d.mac
+			before := cmp.Or(k.declaredAs(previous, d), &l)
+			losesIdentity := before.MACAddress != l.MACAddress || before.DHCPIdentifier != l.DHCPIdentifier
+			if isRecreated || getsNewMAC || losesIdentity {
+				disturbed[l.ID] = true
+			}
+			disturbed[l.ID] = disturbed[l.ID] || d.master != l.Master
+		}
+	}
+	if m == &networkManager { // it clears an interface whenever it activates a profile
+		have, want := h.files(m), m.render(r)
+		for _, l := range n.Links() {
+			name := l.ID + profileSuffix
+			isInUse := old != nil && old.Active && have[name] == want[name]
+			disturbed[l.ID] = disturbed[l.ID] || !isInUse
+		}
+		for _, d := range k.differences(n) {
+			id, _ := splitField(d.Field)
+			disturbed[id] = true
+		}
+	}
+	all := map[string]bool{}
+	for _, l := range n.Links() {
+		all[l.ID] = !disturbed[l.ID]
+	}
+	for id, vlan := range n.VLANs {
+		for lower := vlan.Link; lower != ""; lower = n.VLANs[lower].Link {
+			all[id] = all[id] && !disturbed[lower]
+		}
+	}
+	return all
+}
+
+// keepForeign tells systemd-networkd to leave other programs' routes and rules alone, and their addresses on the
+// undisturbed interfaces of r. On an interface that the previous configuration does not declare, that would also
+// keep what the machine's own files have set, so it is done there only if there is something to keep.
+func (h *Host) keepForeign(previous *resource.Network, r *record) (err error) {
 	stale, _ := filepath.Glob(h.Root + keepLinkPrefix + "*" + keepLinkSuffix)
 	for _, file := range append(stale, h.Root+keepRoutesFile) {
 		err = errors.Join(err, os.RemoveAll(file))
 	}
-	for id, keeps := range undisturbed {
-		if keeps {
+	for id, isUndisturbed := range r.undisturbed {
+		wasDeclared := slices.ContainsFunc(previous.Links(), func(l resource.Link) bool { return l.ID == id })
+		if isUndisturbed && (wasDeclared || len(r.Kept) > 0) {
 			err = errors.Join(err,
 				h.write(keepLinkPrefix+id+keepLinkSuffix, "[Network]\nKeepConfiguration=static\n", 0o644),
 				h.write(keepRoutesFile, "[Network]\nManageForeignRoutes=no\nManageForeignRoutingPolicyRules=no\n", 0o644))
@@ -81,11 +222,14 @@ func allRules(n *resource.Network) (all []resource.RoutingRule) {
 	return all
 }
 
-// dropUndeclared removes the routes and addresses of d that l does not declare. The network manager would do
-// so later, if at all. Until then the agent could reach the control plane through an old route or address,
-// and wrongly confirm that the new configuration works.
-func (h *Host) dropUndeclared(d *device, l resource.Link) {
+// dropUndeclared removes the routes and addresses of d that l does not declare, except those named in kept. The
+// network manager would do so later, if at all. Until then the agent could reach the control plane through an
+// old route or address, and wrongly confirm that the new configuration works.
+func (h *Host) dropUndeclared(d *device, l resource.Link, kept []string) {
 	for _, r := range d.routes {
+		if slices.Contains(kept, d.describeRoute(r)) {
+			continue
+		}
 		isUndeclared := r.origin == fromStatic && !slices.ContainsFunc(l.AllRoutes(), r.matches)
 		// A route from a DHCP lease must go too if it contradicts l's DHCP options. systemd-networkd would keep
 		// it across a restart, and add the new routes beside it.
@@ -96,7 +240,7 @@ func (h *Host) dropUndeclared(d *device, l resource.Link) {
 		}
 	}
 	for _, a := range d.addresses {
-		if !a.isAllowedOn(l) {
+		if !a.isAllowedOn(l) && !slices.Contains(kept, d.describeAddress(a)) {
 			h.ip("address", "delete", a.Prefix.String(), "dev", d.name)
 		}
 	}

@@ -1,7 +1,6 @@
 package network
 
 import (
-	"cmp"
 	"errors"
 	"reflect"
 	"strconv"
@@ -9,17 +8,15 @@ import (
 	"muster.internal/api/resource"
 )
 
-// resetLeftovers undoes what a network manager would leave behind when the configuration changes to n.
+// resetLeftovers undoes what a network manager would leave behind when the configuration changes to r.
 // The argument old is the previous configuration, or nil. A manager neither deletes nor reconfigures
 // an existing bond or VLAN, and does not reset a NIC that it no longer manages. Failures are ignored,
 // because the manager must run anyway and the result is verified.
-func (h *Host) resetLeftovers(k kernel, old *record, n *resource.Network) {
-	old = cmp.Or(old, &record{Network: new(resource.Network)})
-	previous := old.Network
+func (h *Host) resetLeftovers(k kernel, old, r *record) {
+	previous, n := networkOf(old), r.Network
 	h.dropRules(k, previous, n)
-	undisturbed := k.undisturbedLinks(old, n)
-	if old.manager() == &networkd {
-		_ = h.keepForeign(undisturbed)
+	if r.manager() == &networkd {
+		_ = h.keepForeign(previous, r)
 	}
 
 	// Prepare the interfaces that n declares.
@@ -29,8 +26,8 @@ func (h *Host) resetLeftovers(k kernel, old *record, n *resource.Network) {
 			declared[d] = l
 			if l.Type != resource.LinkEthernet && k.mustRecreate(d, l, previous, n) {
 				h.ip("link", "delete", "dev", d.name)
-			} else if !undisturbed[l.ID] {
-				h.dropUndeclared(d, l)
+			} else {
+				h.dropUndeclared(d, l, r.Kept)
 			}
 		}
 	}

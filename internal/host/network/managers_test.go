@@ -109,13 +109,24 @@ func changeNetworks(t *testing.T, h *Host, m *manager) {
 	put(network())
 	expect(ownRules, "^3\n")
 
-	if m == &networkd {
-		hosttest.Sh(t, `ip address add 198.51.100.50/32 dev backup; ip route add 10.78.0.0/16 via 198.51.100.1
-			ip rule add priority 50 from 10.77.0.0/16 table 66`)
-		put(network("dhcp4: true", "dhcp4: true, dhcp4-overrides: {route-metric: 150}"))
-		expect(leaseRoute, "metric 150", "ip address show backup", "198.51.100.50/32", "ip route show 10.78.0.0/16", "dev backup",
-			"ip rule", "lookup 66", ownRules, "^3\n")
+	// What other programs have added survives a change of another interface, and with systemd-networkd one of its own.
+	hosttest.Sh(t, `ip address add 198.51.100.50/32 dev backup; ip route add 10.78.0.0/16 via 198.51.100.1
+		ip rule add priority 50 from 10.77.0.0/16 table 66`)
+	foreign := []string{"ip address show backup", "198.51.100.50/32", "ip route show 10.78.0.0/16", "dev backup", "ip rule", "lookup 66"}
+	put(network("dhcp4: true", "dhcp4: true, dhcp4-overrides: {route-metric: 150}"))
+	expect(leaseRoute, "metric 150", ownRules, "^3\n")
+	expect(foreign...)
+	err := h.PutOrAsk(network("metric: 200}", "metric: 210}", "fd00:1::10/64\"", "fd00:1::10/64\", 203.0.114.7/24"))
+	if m == &networkManager {
+		if !strings.Contains(fmt.Sprint(err), "the address 198.51.100.50/32 on backup, the route 10.78.0.0/16") {
+			t.Errorf("a change that loses a foreign address: got %v, want a refusal that names it", err)
+		}
+	} else if err != nil {
+		t.Errorf("a change that keeps a foreign address: %v", err)
+	} else {
+		expect("ip route show default dev backup", "^[^\n]*metric 210 *\n$")
 	}
+	expect(foreign...)
 
 	put(network("dhcp4: true", "dhcp4: true, dhcp4-overrides: {route-metric: 300, hostname: web1}",
 		`macaddress: "02:00:00:00:00:99"`, "", "from: 198.51.100.11, ", "",

@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/sys/atomicfile"
 )
@@ -29,6 +30,8 @@ type Host struct {
 	Run func(command ...string) (string, error)
 	// Settle is how long links, LACP and DHCP may take after a change or a boot.
 	Settle time.Duration
+	// Removed names the addresses and routes of other programs that the changes have removed.
+	Removed []string
 
 	fakeKernel func() kernel                                                       // in tests
 	fakeProbe  func(device string, addresses []netip.Addr) map[netip.Addr][]string // in tests
@@ -39,6 +42,8 @@ type manager struct {
 	unit   string
 	prefix string // begins the path of each file that muster writes for this service
 	mode   fs.FileMode
+	// allFiles has patterns for all the files from which the service configures interfaces.
+	allFiles []string
 	// check returns an error that lists the declared settings which this service does not support.
 	check func(*resource.Network) error
 	// render returns the contents of the files, keyed by the part of their path that follows prefix.
@@ -73,6 +78,18 @@ type record struct {
 	FormerMACs map[string]string `json:"former_macs,omitempty"`
 	// Active is set once the network manager has been told to apply the files of this configuration.
 	Active bool `json:"active,omitempty"`
+	// Kept names the addresses and routes of other programs that the change to this configuration has kept.
+	Kept []string `json:"kept,omitempty"`
+
+	undisturbed map[string]bool // during that change, the result of undisturbedLinks
+}
+
+// networkOf returns the network of r, or an empty one if r is nil.
+func networkOf(r *record) *resource.Network {
+	if r == nil {
+		return new(resource.Network)
+	}
+	return r.Network
 }
 
 func newRecord(n *resource.Network) *record {
@@ -225,8 +242,15 @@ func (h *Host) settle(n *resource.Network, within time.Duration) (kernel, error)
 	}
 }
 
-// Put configures the network, and waits until the kernel's state matches n.
-func (h *Host) Put(n *resource.Network) error {
+// Put configures the network, and waits until the kernel's state matches n. It keeps the addresses and
+// routes of other programs where it can, and adds the others to h.Removed.
+func (h *Host) Put(n *resource.Network) error { return h.put(n, true) }
+
+// PutOrAsk is like Put, but changes nothing if that would remove an address or route of another program.
+// A revert or a repair must not use it.
+func (h *Host) PutOrAsk(n *resource.Network) error { return h.put(n, false) }
+
+func (h *Host) put(n *resource.Network, mayRemoveForeign bool) error {
 	old, err := h.load()
 	if err != nil {
 		return err
@@ -268,6 +292,12 @@ func (h *Host) Put(n *resource.Network) error {
 		return err
 	}
 	r.identify(k)
+	lost := h.sortForeign(k, old, r)
+	if len(lost) > 0 && !mayRemoveForeign {
+		return fmt.Errorf("cannot change the network without removing what other programs have added: %s; "+
+			"declare that, or stop those programs and delete it, and then repeat the change", api.ListSome(lost))
+	}
+	h.Removed = append(h.Removed, lost...)
 	if err := h.switchTo(k, old, r); err != nil {
 		return err
 	}
@@ -317,6 +347,7 @@ func (h *Host) await(r *record) error {
 	if k.lacksMember(r.Network) {
 		// A network manager tries only once to put an interface into its bond, and fails if the interface
 		// comes up at that very moment. Make it try again.
+		r.undisturbed = h.undisturbedLinks(k, r, r)
 		if err := r.manager().activate(h, r); err != nil {
 			return err
 		}
@@ -337,7 +368,7 @@ func (h *Host) switchTo(k kernel, old, r *record) error {
 	if err := h.replaceFiles(m, m.render(r)); err != nil {
 		return err
 	}
-	h.resetLeftovers(k, old, r.Network)
+	h.resetLeftovers(k, old, r)
 	nameErr := h.addAltNames(k, r.Network)
 	if err := m.activate(h, r); err != nil {
 		return err
@@ -362,16 +393,17 @@ func (h *Host) Remove() error {
 	if err != nil {
 		return err
 	}
+	none := &record{Manager: old.Manager, Network: new(resource.Network)}
+	h.Removed = append(h.Removed, h.sortForeign(k, old, none)...)
 	// Unlike switchTo, write no record first. Deleting files needs no free space, so a full disk cannot
 	// prevent a revert to the machine's own configuration.
 	if err := h.replaceFiles(old.manager(), nil); err != nil {
 		return err
 	}
-	h.resetLeftovers(k, old, new(resource.Network))
+	h.resetLeftovers(k, old, none)
 	if err := old.manager().activate(h, nil); err != nil {
 		return err
 	}
-	none := &record{Network: new(resource.Network)}
 	if err := errors.Join(h.restoreMACs(k, old, none.Network), h.setResolvers(none)); err != nil {
 		return err
 	}

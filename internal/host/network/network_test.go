@@ -295,33 +295,6 @@ func TestChangeDeletesOnlyWhatItMust(t *testing.T) {
 	}
 }
 
-func TestUnchangedInterfaceKeepsForeignAddresses(t *testing.T) {
-	h := configured(t)
-	h.fakeKernel = func() kernel {
-		k := bondedKernel(h.edit)
-		d := k.named("storage")
-		d.addresses = append(d.addresses, address{Prefix: netip.MustParsePrefix("10.20.0.50/32")})
-		d.routes = append(d.routes, route{resource.Route{To: "10.78.0.0/16", Via: "10.20.0.1"}, fromStatic},
-			route{resource.Route{To: "::/0", Via: "fe80::1"}, fromRA})
-		return k
-	}
-	h.Put(parse(t, "[guests]", "[guests], parameters: {stp: true}"))
-	_, err := os.Stat(h.Root + keepLinkPrefix + "storage" + keepLinkSuffix)
-	if err != nil || len(h.commands) != 1 {
-		t.Errorf("%v, after %q", err, h.commands)
-	}
-
-	h.Put(parse(t, "id: 20", "id: 20\n    accept-ra: false"))
-	for _, want := range []string{"address delete 10.20.0.50/32", "route delete 10.78.0.0/16", "route delete ::/0"} {
-		if !strings.Contains(strings.Join(h.commands, "\n"), want) {
-			t.Errorf("no %s in %q", want, h.commands)
-		}
-	}
-	if _, err := os.Stat(h.Root + keepLinkPrefix + "storage" + keepLinkSuffix); err == nil {
-		t.Error("the changed interface still has its drop-in")
-	}
-}
-
 func TestNameServers(t *testing.T) {
 	const boot = "# from the boot network\nnameserver 10.77.0.1\nsearch old.example\noptions ndots:2\n"
 	h := configured(t)

@@ -18,6 +18,9 @@ var networkd = manager{
 	unit:   "systemd-networkd.service",
 	prefix: networkdPrefix,
 	mode:   0o644,
+	allFiles: []string{
+		"/etc/systemd/network/*.network", "/etc/systemd/network/*.d/*.conf", "/run/systemd/network/*.network", "/usr/lib/systemd/network/*.network",
+	},
 	check:  func(*resource.Network) error { return nil },
 	render: renderNetworkd,
 	// Restart the service, because after a mere reload the VLANs on a recreated bond would stay missing.

@@ -15,10 +15,13 @@ var networkManager = manager{
 	unit:     "NetworkManager.service",
 	prefix:   "/etc/NetworkManager/system-connections/muster-",
 	mode:     0o600, // NetworkManager ignores a profile that others can read
+	allFiles: []string{"/etc/NetworkManager/system-connections/*", "/run/NetworkManager/system-connections/*"},
 	check:    checkProfiles,
 	render:   renderProfiles,
 	activate: activateProfiles,
 }
+
+const profileSuffix = ".nmconnection"
 
 // checkProfiles returns an error that lists the settings in n that NetworkManager would silently ignore.
 func checkProfiles(n *resource.Network) error {
@@ -57,9 +60,9 @@ func checkProfiles(n *resource.Network) error {
 		"not supported: %s; remove them, or use systemd-networkd", strings.Join(lacks, ", "))
 }
 
-// activateProfiles makes NetworkManager reload its profiles, and activates muster's profile on each interface.
-// Otherwise the active profiles would stay in use until the next boot. Failures to activate are ignored,
-// because a profile that cannot start yet, for example without a carrier, starts by itself later.
+// activateProfiles makes NetworkManager reload its profiles, and activates muster's profile on each interface
+// that changes. Otherwise the active profiles would stay in use until the next boot. Failures to activate are
+// ignored, because a profile that cannot start yet, for example without a carrier, starts by itself later.
 func activateProfiles(h *Host, r *record) error {
 	if err := h.do("nmcli", "connection", "reload"); err != nil {
 		return err
@@ -72,15 +75,19 @@ func activateProfiles(h *Host, r *record) error {
 		return err
 	}
 	links := r.Network.Links()
-	// activate brings up an interface, and then its members and the VLANs on it.
-	var activate func(l resource.Link)
-	activate = func(l resource.Link) {
-		up := []string{"nmcli", "--wait", "0", "connection", "up", "uuid", profileUUID(l.ID)}
-		if l.Type == resource.LinkEthernet {
+	// activate brings up an interface, and then its members and the VLANs on it. Those go down with it.
+	var activate func(l resource.Link, isDue bool)
+	activate = func(l resource.Link, isDue bool) {
+		isDue = isDue || !r.undisturbed[l.ID]
+		// Without a short wait, the kernel could still show the previous profile's addresses when it is read back.
+		up := []string{"nmcli", "--wait", "2", "connection", "up", "uuid", profileUUID(l.ID)}
+		switch {
+		case !isDue:
+		case l.Type == resource.LinkEthernet:
 			for _, d := range k.devices(r.Network, l.ID) {
 				_ = h.do(append(up, "ifname", d.name)...)
 			}
-		} else {
+		default:
 			_ = h.do(up...)
 		}
 		for _, other := range links {
@@ -89,13 +96,13 @@ func activateProfiles(h *Host, r *record) error {
 				follows = other.Lower[0]
 			}
 			if follows == l.ID {
-				activate(other)
+				activate(other, isDue)
 			}
 		}
 	}
 	for _, l := range links {
 		if l.Master == "" && l.Type != resource.LinkVLAN {
-			activate(l)
+			activate(l, false)
 		}
 	}
 	return nil
@@ -110,7 +117,7 @@ func profileUUID(id string) string {
 func renderProfiles(r *record) map[string]string {
 	files := map[string]string{}
 	for _, l := range r.Network.Links() {
-		files[l.ID+".nmconnection"] = profile(r, l)
+		files[l.ID+profileSuffix] = profile(r, l)
 	}
 	return files
 }

@@ -1,0 +1,107 @@
+package network
+
+import (
+	"fmt"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api/resource"
+)
+
+const (
+	virtualAddress = "the address 10.20.0.50/32 on storage"
+	manualRoute    = "the route 10.78.0.0/16 via 10.20.0.1 on storage"
+)
+
+// addForeign gives the interface storage an address and a route that no configuration declares.
+func (h *testHost) addForeign() {
+	h.commands = nil
+	h.fakeKernel = func() kernel {
+		k := bondedKernel(h.edit)
+		d := k.named("storage")
+		d.addresses = append(d.addresses, address{Prefix: netip.MustParsePrefix("10.20.0.50/32")})
+		d.routes = append(d.routes, route{resource.Route{To: "10.78.0.0/16", Via: "10.20.0.1"}, fromStatic},
+			route{resource.Route{To: "::/0", Via: "fe80::1"}, fromRA})
+		return k
+	}
+}
+
+func TestChangedInterfaceKeepsWhatOthersAdded(t *testing.T) {
+	h := configured(t)
+	h.addForeign()
+	if err := h.PutOrAsk(parse(t, "id: 20", "id: 20\n    accept-ra: false", "{to: 10.21.0.0/16, via: 10.20.0.1}, ", "")); err != nil {
+		t.Fatal(err)
+	}
+	want := []string{
+		"ip route delete 10.21.0.0/16 via 10.20.0.1 dev storage",
+		"ip route delete ::/0 via fe80::1 dev storage",
+		"systemctl restart systemd-networkd.service",
+	}
+	if diff := cmp.Diff(want, h.commands); diff != "" {
+		t.Errorf("the change ran other commands (-want +got):\n%s", diff)
+	}
+	if _, err := os.Stat(h.Root + keepLinkPrefix + "storage" + keepLinkSuffix); err != nil {
+		t.Errorf("systemd-networkd was not told to keep the address: %v", err)
+	}
+}
+
+func TestChangeNamesWhatItCannotKeep(t *testing.T) {
+	both := []string{virtualAddress, manualRoute}
+	for _, c := range []struct {
+		name     string
+		manager  *manager
+		from, to string
+		want     []string
+	}{
+		{"another interface", &networkManager, "[guests]", "[guests], parameters: {stp: true}", nil},
+		{"a new profile", &networkManager, "metric: 50", "metric: 51", both},
+		{"a new profile below", &networkManager, "fast", "slow", both},
+		{"a recreated bond below", &networkd, "fast", "slow", both},
+		{"a recreated VLAN", &networkd, "id: 20", "id: 21", both},
+		{"a deleted VLAN", &networkd, "storage:", "backup:", both},
+		{"another address in the subnet", &networkd, "10.20.0.11/24", "10.20.0.12/24", both},
+		{"another address in another subnet", &networkd, "fd00:20::11", "fd00:20::12", nil},
+		{"the address becomes declared", &networkd, "10.20.0.11/24", "10.20.0.12/24, 10.20.0.50/32", []string{manualRoute}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			h := newTestHost(t, c.manager.unit)
+			if err := h.Put(parse(t)); err != nil {
+				t.Fatal(err)
+			}
+			h.addForeign()
+			err := h.PutOrAsk(parse(t, c.from, c.to)) // it may also fail because the recorded state does not change
+			_, named, asks := strings.Cut(fmt.Sprint(err), "other programs have added: ")
+			if asks != (c.want != nil) || !strings.HasPrefix(named, strings.Join(c.want, ", ")) {
+				t.Fatalf("got %v, want a question about %q", err, c.want)
+			}
+			if asks && len(h.commands) > 0 {
+				t.Errorf("the refused change ran %q", h.commands)
+			}
+			if !asks && slices.ContainsFunc(h.commands, func(c string) bool { return strings.Contains(c, profileUUID("storage")) }) {
+				t.Errorf("the unchanged profile was activated: %q", h.commands)
+			}
+			h.Put(parse(t, c.from, c.to))
+			if diff := cmp.Diff(c.want, h.Removed); asks && diff != "" {
+				t.Errorf("as a revert, the change names other losses (-want +got):\n%s", diff)
+			}
+		})
+	}
+}
+
+func TestFirstNetworkTellsTheMachinesFilesFromOtherPrograms(t *testing.T) {
+	h := newTestHost(t, networkd.unit)
+	h.addForeign()
+	const netplan = "[Network]\nAddress=fd00:20::11/64\nDNS=10.20.0.50\n[Route]\nDestination=10.21.0.0/16\n[Route]\nDestination=fd00:21::/48\n"
+	if err := h.write("/run/systemd/network/10-netplan-storage.network", netplan, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	h.Put(parse(t, "storage:\n", "storage:\n    dhcp4: true\n", "    addresses: [10.20", "    #", "    routes:", "    #"))
+	if diff := cmp.Diff([]string{virtualAddress, manualRoute}, h.Removed); diff != "" {
+		t.Errorf("other things count as added by other programs (-want +got):\n%s", diff)
+	}
+}
