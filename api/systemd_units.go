@@ -10,12 +10,12 @@ import (
 // MaxUnits limits each list of a Services report.
 const MaxUnits = 4096
 
-// Services is a node's report on its systemd units. A rollout verifies a reboot or patch by
-// comparing the reports from before and after. The report leaves out units that come and go by
+// Services is a node's report on its systemd units and network interfaces. A rollout verifies a reboot
+// or patch by comparing the reports from before and after. The report leaves out units that come and go by
 // themselves, such as logins and the jobs of timers. Each list is sorted by name.
 type Services struct {
 	BootID string `json:"boot_id"` // the kernel's boot ID
-	// Unchecked is why the units could not be read. The lists are then empty.
+	// Unchecked is why the units could not be read. The lists of units are then empty.
 	Unchecked string           `json:"unchecked,omitempty"`
 	Running   []RunningService `json:"running,omitempty"`
 	// Starting has the services that wait to start, or have not finished starting.
@@ -28,6 +28,19 @@ type Services struct {
 	Installed []string `json:"installed,omitempty"`
 	// Declared has the units that the node's current declaration says must be running.
 	Declared []string `json:"declared,omitempty"`
+	// Interfaces has the network interfaces that have a carrier, and an address or a bond or bridge. It leaves out
+	// those that come and go with workloads. An agent of version 0.1.0 reports none.
+	Interfaces []NetworkInterface `json:"interfaces,omitempty"`
+}
+
+// A NetworkInterface is the part of an interface's state that must survive a reboot or patch.
+type NetworkInterface struct {
+	Name   string `json:"name"`
+	PortOf string `json:"port_of,omitempty"` // the bond or bridge that it belongs to
+	// Addresses has its permanent, routable addresses, such as 192.0.2.7/24.
+	Addresses []string `json:"addresses,omitempty"`
+	// Leases has the networks in which it has an address from DHCP or a router advertisement, such as 192.0.2.0/24.
+	Leases []string `json:"leases,omitempty"`
 }
 
 // A RunningService is a service that has a running process, or a oneshot service that stays active

@@ -2,11 +2,13 @@ package host
 
 import (
 	"context"
+	"reflect"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/driver/systemd"
+	"muster.internal/internal/host/network"
 	"muster.internal/internal/host/nodeclient"
 )
 
@@ -31,17 +33,25 @@ func (n *linuxNode) Guest(name, placement string) *resource.GuestStatus {
 
 // A serviceWatch decides when the agent reads the state of the systemd units: after an apply, for each health
 // probe that the control plane requests, and otherwise as often as the inventory. More frequent readings are not
-// needed, because the planner requests a probe whenever a reboot or patch depends on the units.
+// needed, because the planner requests a probe whenever a reboot or patch depends on the units. A change of the
+// network interfaces is reported at once, because the turn of another node may have moved an address here.
 type serviceWatch struct {
-	declared map[string]bool // the declared units, and whether each is kept running
-	dueAt    time.Duration   // time since boot of the next reading
+	declared   map[string]bool        // the declared units, and whether each is kept running
+	dueAt      time.Duration          // time since boot of the next reading
+	interfaces []api.NetworkInterface // as last reported
 }
 
 func (n *linuxNode) Services() *api.Services {
 	up := uptime()
-	if up < n.services.dueAt {
+	interfaces, err := new(network.Host).Survey()
+	if up < n.services.dueAt && reflect.DeepEqual(interfaces, n.services.interfaces) {
 		return nil
 	}
-	n.services.dueAt = up + nodeclient.InventoryInterval
-	return new(systemd.Survey(n.ctx, n.services.declared))
+	n.services.dueAt, n.services.interfaces = up+nodeclient.InventoryInterval, interfaces
+	if err != nil {
+		return &api.Services{Unchecked: err.Error()}
+	}
+	services := systemd.Survey(n.ctx, n.services.declared)
+	services.Interfaces = interfaces
+	return &services
 }

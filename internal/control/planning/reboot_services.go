@@ -71,7 +71,7 @@ func findServices(r *nodeScope) (map[string]planner.Services, error) {
 		if err := json.Unmarshal([]byte(current), now); err != nil {
 			return fmt.Errorf("services of node %s: %w", id, err)
 		}
-		s := planner.Services{Reported: true, Unchecked: now.Unchecked, Losses: now.Losses(foreign[id])}
+		s := planner.Services{Reported: true, Unchecked: now.Unchecked, Losses: now.Losses(foreign[id]), Interfaces: now.Interfaces}
 		// The full lists are kept only for a node whose turn has begun, to save memory.
 		if before != "" {
 			s.Now = now

@@ -34,6 +34,8 @@ type Services struct {
 	Reported  bool     // the agent has reported its services
 	Unchecked string   // why it could not list them, or ""
 	Losses    []string // the workloads that a reboot would stop for good; see api.Services.Losses
+	// Interfaces is from the latest report. It shows where an address has gone that another node has lost.
+	Interfaces []api.NetworkInterface
 	// Before is the report from when a rollout began to reboot or patch the node, and Now is the latest
 	// report. Both are nil unless a rollout is working on the node.
 	Before, Now *api.Services
@@ -111,7 +113,7 @@ func (rr *rebootRollout) retry(entry *api.RolloutNode, n *node) {
 // rebooted or patched the node.
 type serviceVerdict struct {
 	problem string   // empty if the services are as they were
-	units   []string // the names of the services that differ
+	units   []string // the names of the services, ports and addresses that differ
 	causes  []string // the units whose logs explain that
 	// settled means that the differing services have had servicesGrace to come up, and none is still starting.
 	settled   bool
@@ -137,7 +139,7 @@ func (rr *rebootRollout) checkServices(entry *api.RolloutNode, n *node) (v servi
 	case s.Now.Unchecked != "":
 		v.problem = "its services are unknown: " + s.Now.Unchecked
 	default:
-		v = compareServices(s.Before, s.Now, entry, rr.turnOf(entry).mayReboot)
+		v = compareServices(s.Before, s.Now, rr.lostAttachments(n), entry, rr.turnOf(entry).mayReboot)
 		v.settled = v.settled && !readAt.Before(entry.StepAt.Add(servicesGrace)) && n.hasFreshProbe()
 	}
 	if v.problem != "" {
@@ -148,7 +150,8 @@ func (rr *rebootRollout) checkServices(entry *api.RolloutNode, n *node) (v servi
 
 // compareServices compares two reports of a node's services, from before and after a reboot or patch. It
 // ignores services that had already failed, whose loss a person has accepted, or that were expected to stop.
-func compareServices(before, now *api.Services, entry *api.RolloutNode, rebooted bool) (v serviceVerdict) {
+// It adds what the node has lost of its network.
+func compareServices(before, now *api.Services, lost []attachment, entry *api.RolloutNode, rebooted bool) (v serviceVerdict) {
 	var problems []string
 	starting := false
 	add := func(name, problem string) {
@@ -195,6 +198,12 @@ func compareServices(before, now *api.Services, entry *api.RolloutNode, rebooted
 		if !excused[name] && !slices.Contains(before.Starting, name) {
 			add(name, "is still starting")
 			starting = true
+		}
+	}
+	for _, a := range lost {
+		if !excused[a.name] {
+			v.units = append(v.units, a.name)
+			problems = append(problems, a.problem)
 		}
 	}
 	v.settled = len(v.units) > 0 && !starting

@@ -18,6 +18,7 @@ type device struct {
 	altNames     []string
 	kind         string // the type of a virtual interface, such as bond or veth; "" for a physical one
 	isEthernet   bool
+	broadcast    bool // it is neither a tunnel nor the loopback interface
 	up, carrier  bool
 	mtu          int
 	master       string

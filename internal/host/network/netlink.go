@@ -19,12 +19,15 @@ import (
 // changes while it is being read.
 const readAttempts = 10
 
-func (h *Host) readKernel() (k kernel, err error) {
+func (h *Host) readKernel() (kernel, error) { return h.readKernelWith(true) }
+
+// readKernelWith leaves out routes and rules unless withRouting is set, because a router can have a million.
+func (h *Host) readKernelWith(withRouting bool) (k kernel, err error) {
 	if h.fakeKernel != nil {
 		return h.fakeKernel(), nil
 	}
 	for range readAttempts {
-		k, err = h.dumpKernel()
+		k, err = h.dumpKernel(withRouting)
 		if !errors.Is(err, netlink.ErrDumpInterrupted) {
 			break
 		}
@@ -35,7 +38,7 @@ func (h *Host) readKernel() (k kernel, err error) {
 	return k, nil
 }
 
-func (h *Host) dumpKernel() (k kernel, err error) {
+func (h *Host) dumpKernel(withRouting bool) (k kernel, err error) {
 	links, err := netlink.LinkList()
 	if err != nil {
 		return k, err
@@ -51,7 +54,10 @@ func (h *Host) dumpKernel() (k kernel, err error) {
 		byIndex[l.Attrs().Index] = d
 	}
 	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
-		err := errors.Join(addAddresses(byIndex, family), addRoutes(byIndex, family), k.addRules(family))
+		err := addAddresses(byIndex, family)
+		if withRouting {
+			err = errors.Join(err, addRoutes(byIndex, family), k.addRules(family))
+		}
 		if err != nil {
 			return k, err
 		}
@@ -69,6 +75,7 @@ func (h *Host) deviceOf(l netlink.Link, names map[int]string) *device {
 		driver:       h.driverOf(a.Name),
 		up:           a.RawFlags&unix.IFF_UP != 0,
 		carrier:      a.RawFlags&unix.IFF_LOWER_UP != 0,
+		broadcast:    a.RawFlags&unix.IFF_BROADCAST != 0,
 		mtu:          a.MTU,
 		master:       names[a.MasterIndex],
 		mac:          a.HardwareAddr.String(),

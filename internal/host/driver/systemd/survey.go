@@ -49,10 +49,6 @@ func Survey(ctx context.Context, declaredUnits map[string]bool) api.Services {
 		u.Aliases = append(u.Aliases, alias)
 		units[name] = u
 	}
-	if err := addNetworks(units); err != nil {
-		return api.Services{Unchecked: "cannot list its networks: " + err.Error()}
-	}
-	installed = append(installed, networkTemplate+".service") // a rollout misses only the instances of an installed template
 	services := agent.DescribeServices(units, installed, declaredUnits)
 	if services.Unchecked == "" {
 		services.Blocked = readBlockedUnits(ctx, units)

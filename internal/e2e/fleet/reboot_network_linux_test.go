@@ -1,0 +1,38 @@
+package fleet
+
+import (
+	"slices"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/testbed"
+)
+
+// A reboot loses two addresses that were added by hand. One of them has moved to another node.
+func TestRebootNoticesLostAddress(t *testing.T) {
+	testbed.Part(t, "patching")
+	debianRoot(t)
+	if !inNamespace(t) {
+		return
+	}
+	const lost, moved = "198.51.100.7/24", "203.0.113.7/24"
+	f := newRealFleet(t)
+	rebooted, peer := f.addMachine(0), f.addMachine(0)
+	for _, address := range []string{lost, moved} {
+		f.mustSucceed(nil, rebooted.runInNamespace("-n", "ip", "address", "add", address, "dev", "host0"))
+	}
+	for _, m := range f.machines {
+		m.enroll(nil)
+		m.awaitState(api.NodeInService)
+	}
+	f.mustSucceed(nil, peer.runInNamespace("-n", "ip", "address", "add", moved, "dev", "host0"))
+	r, err := f.Admin.RebootNodes(t.Context(), api.RebootRequest{NodeIDs: []string{rebooted.node}})
+	f.mustSucceed(nil, err)
+	f.waitUntil("the rollout has ended", func() bool {
+		r = f.rollout(r.ID)
+		return r.State != api.RolloutProgressing
+	})
+	if got, want := r.Nodes[0].Difference, []string{"address:" + lost}; !slices.Equal(got, want) {
+		t.Errorf("the rollout is %s with the difference %q, want %q: %s", r.State, got, want, r.Reason)
+	}
+}
