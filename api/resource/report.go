@@ -71,6 +71,9 @@ type Line struct {
 	// Crashed marks a failed service or container that stopped by itself. A crash does not count as a failure
 	// to apply the declaration, so it blocks no other resource, and causes a revert only in a confirm period.
 	Crashed bool `json:"crashed,omitempty"`
+	// AwaitsRuntimeRestart marks a crashed container that only a restart of Docker can repair. The agent does that
+	// when a declaration restarts all the placements with containers; see Workload.Restart.
+	AwaitsRuntimeRestart bool `json:"awaits_runtime_restart,omitempty"`
 	// Locked marks an encrypted disk that is waiting for its key, and the resources that depend on
 	// that disk. Their outcome is OutcomeUnknown.
 	Locked bool `json:"locked,omitempty"`

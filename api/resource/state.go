@@ -13,36 +13,37 @@ type State map[string]string
 
 // The field names of a State.
 const (
-	FieldType        = "type" // for a path: file, directory, symlink, archive or other
-	FieldContent     = "content"
-	FieldMode        = "mode"
-	FieldOwner       = "owner"
-	FieldGroup       = "group"
-	FieldOwnerID     = "owner_id" // used in place of FieldOwner if the owner was declared numerically
-	FieldGroupID     = "group_id"
-	FieldVersion     = "version"
-	FieldManager     = "manager" // the package manager, which decides how a package's versions are ordered
-	FieldEnabled     = "enabled"
-	FieldRunning     = "running"
-	FieldInstance    = "instance" // identifies one run of a service or container
-	FieldFailure     = "failure"  // why a service or container stopped, if it failed by itself, or that it keeps restarting
-	FieldLeftover    = "leftover" // what remains active of a service or container that is not running, and how to end it
-	FieldImage       = "image"
-	FieldCommand     = "command"
-	FieldEnvironment = "environment"
-	FieldMounts      = "mounts"
-	FieldPorts       = "ports"
-	FieldNetwork     = "network"
-	FieldUser        = "user"
-	FieldPID         = "pid"
-	FieldRestart     = "restart"
-	FieldStopTimeout = "stop_timeout"
-	FieldIdentity    = "identity"   // disk WWN or serial number
-	FieldFilesystem  = "filesystem" // file system type on a disk
-	FieldID          = "id"         // file system UUID, or Gone if the disk is missing
-	FieldEncrypted   = "encrypted"  // Yes if the file system is in an encrypted volume
-	FieldUnlocked    = "unlocked"   // Yes if the workloads of an encrypted disk may start
-	FieldDone        = "done"       // Yes if an action's unless command succeeds
+	FieldType            = "type" // for a path: file, directory, symlink, archive or other
+	FieldContent         = "content"
+	FieldMode            = "mode"
+	FieldOwner           = "owner"
+	FieldGroup           = "group"
+	FieldOwnerID         = "owner_id" // used in place of FieldOwner if the owner was declared numerically
+	FieldGroupID         = "group_id"
+	FieldVersion         = "version"
+	FieldManager         = "manager" // the package manager, which decides how a package's versions are ordered
+	FieldEnabled         = "enabled"
+	FieldRunning         = "running"
+	FieldInstance        = "instance"          // identifies one run of a service or container
+	FieldFailure         = "failure"           // why a service or container stopped, if it failed by itself, or that it keeps restarting
+	FieldLeftover        = "leftover"          // what remains active of a service or container that is not running, and how to end it
+	FieldStoppedByRepair = "stopped_by_repair" // if a container needs Docker to restart, the containers that this would stop, separated by spaces
+	FieldImage           = "image"
+	FieldCommand         = "command"
+	FieldEnvironment     = "environment"
+	FieldMounts          = "mounts"
+	FieldPorts           = "ports"
+	FieldNetwork         = "network"
+	FieldUser            = "user"
+	FieldPID             = "pid"
+	FieldRestart         = "restart"
+	FieldStopTimeout     = "stop_timeout"
+	FieldIdentity        = "identity"   // disk WWN or serial number
+	FieldFilesystem      = "filesystem" // file system type on a disk
+	FieldID              = "id"         // file system UUID, or Gone if the disk is missing
+	FieldEncrypted       = "encrypted"  // Yes if the file system is in an encrypted volume
+	FieldUnlocked        = "unlocked"   // Yes if the workloads of an encrypted disk may start
+	FieldDone            = "done"       // Yes if an action's unless command succeeds
 )
 
 // The fields of symbolic links and archives.

@@ -168,6 +168,8 @@ type Seen struct {
 	// Reverts lists the changes in the agent's declaration that it has reverted, and that are not in effect.
 	Reverts   []resource.Revert
 	OwnFailed bool // a resource declared directly on the node, not by a module, could not be applied
+	// AwaitsRuntimeRestart means that the agent asks to restart Docker; see resource.Line.AwaitsRuntimeRestart.
+	AwaitsRuntimeRestart bool
 	// Age is the time since the agent last confirmed the health of its placements.
 	Age time.Duration
 	// HealthAt is when the control plane last received a change in the health of any placement.

@@ -163,6 +163,8 @@ func compareReports(r *blueprint.Renderer, nodeID string, observed Observed) *Se
 		}
 		s.CurrentGeneration = observed.Report.Generation
 		s.Reconciled, s.Reverts = o.reconciledGeneration(observed.Report), observed.Report.Reverts
+		asks := slices.ContainsFunc(observed.Report.Lines, func(l resource.Line) bool { return l.AwaitsRuntimeRestart })
+		s.AwaitsRuntimeRestart = asks && !observed.Report.InProgress()
 		for i := range observed.Own {
 			l := o.lines[observed.Own[i].Ref()]
 			s.OwnFailed = s.OwnFailed || l != nil && l.Outcome == resource.OutcomeFailed

@@ -284,6 +284,7 @@ func (p *plan) disrupt() {
 	// Updates come first, because an update also fulfills a request to restart.
 	p.updatePlacements()
 	p.restartRequested()
+	p.restartRuntimes()
 
 	// settleDesired has already called this, but the removals above may have completed a scale-down. The
 	// operator's permission to give up the data of the remaining replicas must then be canceled, before

@@ -210,6 +210,8 @@ const (
 	overdueNeedsOperator     lineKind = "%s on %s is past its deadline and still %s: %s%s; for details"
 	restartNotNeeded         lineKind = "%s on %s needs no restart: it has been stopped"
 	restartWaits             lineKind = "%s on %s cannot be restarted yet: %s"
+	runtimeRestartWaits      lineKind = "Docker on %s has lost its firewall rules, and cannot be restarted yet: %s"
+	runtimeRestarted         lineKind = "Docker on %s is restarted with its containers: it has lost its firewall rules"
 	restartedByOperator      lineKind = "%s on %s is restarted: an operator asked for it"
 	transitionUndeclared     lineKind = "%s on %s: undeclared transition %s from run state %q; this is a bug in muster"
 	notUpYet                 lineKind = "%s on %s is not up yet: %s"

@@ -84,6 +84,8 @@ var (
 	// An operator asked to restart the placement, or to stop its guest.
 	forRequestedRestart = stopCause{effect: restart, dns: api.WithdrawForRestart, waitsForPause: true}
 	forRequestedStop    = stopCause{effect: halt, dns: api.WithdrawForRestart}
+	// The node's agent asks to restart Docker.
+	forRuntimeRestart = stopCause{effect: restart, dns: api.WithdrawForRestart, waitsForPause: true}
 
 	// The node is being drained.
 	forDrain = stopCause{effect: pause, dns: api.WithdrawForDrain, wholeNode: true}

@@ -80,3 +80,57 @@ func TestPlacedContainer(t *testing.T) {
 	f.mustSucceed(nil, f.Admin.RemoveModule(t.Context(), "hello", "hello"))
 	f.waitUntil("nothing is left on "+second.name, func() bool { return nothingLeft(second) })
 }
+
+// dockerDebian is like containersDebian, with Docker. systemd-nspawn forbids the keyring that runc would create.
+func dockerDebian(t *testing.T) string {
+	return cachedDebian(t, "systemd-sysv,dbus,docker.io,nftables,busybox-static",
+		`--customize-hook=mkdir "$1/bb" "$1/bb/bin" "$1/bb/www" && cp "$1/bin/busybox" "$1/bb/bin/" && ln -s busybox "$1/bb/bin/httpd" && tar -C "$1/bb" -cf "$1/root/busybox.tar" . && rm -r "$1/bb"`,
+		`--customize-hook=printf '#!/bin/bash\nfor a; do args+=("$a"); [ "$a" != create ] || args+=(--no-new-keyring); done\nexec /usr/sbin/runc "${args[@]}"\n' >"$1/usr/local/sbin/runc" && chmod +x "$1/usr/local/sbin/runc"`,
+		`--customize-hook=mkdir -p "$1/etc/docker" && echo '{"storage-driver": "vfs"}' >"$1/etc/docker/daemon.json" && chroot "$1" systemctl disable docker containerd`)
+}
+
+// A firewall deletes Docker's rules on both nodes of a module. They restart Docker one after the other.
+func TestPlacedContainerAfterFirewallReload(t *testing.T) {
+	testbed.Part(t, "modules")
+	root := dockerDebian(t) // while the network is still available
+	if !inNamespace(t) {
+		return
+	}
+	f := newRealFleet(t)
+	f.debian, f.syncs = root, true
+	var addresses []string
+	for range 2 {
+		m := f.addMachine(0)
+		m.mustExec("sh", "-c", "for d in /sys/fs/cgroup/*; do mount -o remount,rw,bind $d; done; mount -o remount,rw,bind /proc/sys; systemctl start docker")
+		m.mustExec("docker", "import", "--change", "ENV PATH=/bin", "/root/busybox.tar", "busybox:1")
+		m.enroll(nil)
+		addresses = append(addresses, m.address+":8080")
+	}
+	f.addModule(`{"module": "web", "place": {"replicas": 2, "minimum": 1}, "resources": [{"container": {"name": "web", "image": "busybox:1",
+		"command": ["busybox", "sh", "-c", "echo up >/www/index.html; exec httpd -f -p 80 -h /www"], "stop_timeout": "3s", "ports": [{"host": 8080, "container": 80}]}}]}`)
+	f.waitUntil("both replicas are verified", func() bool { return len(f.verifiedPlacements("web")) == 2 })
+
+	probe := startProbe(addresses, 1)
+	for _, m := range f.machines {
+		m.applyAgain() // the agent must have seen the rules
+		m.mustExec("nft", "flush", "ruleset")
+	}
+	for _, m := range f.machines {
+		m.mustSucceed(m.Admin.SendCommand(t.Context(), m.node, api.CommandReportNow))
+	}
+	for _, m := range f.machines {
+		f.waitUntil("Docker's rules are back on "+m.name, func() bool {
+			_, err := m.exec("sh", "-c", "iptables -t nat -S DOCKER | grep -e '--dport 8080'")
+			return err == nil
+		})
+	}
+	f.waitUntil("both replicas are verified again", func() bool { return len(f.verifiedPlacements("web")) == 2 })
+	if fewest := probe.finish(t); fewest < 1 {
+		t.Error("at some point no container responded")
+	}
+	for _, m := range f.machines {
+		if got := m.mustExec("sh", "-c", "journalctl -u docker | grep -c 'Started docker'"); got != "2" {
+			t.Errorf("Docker has started %s times on %s, want 2", got, m.name)
+		}
+	}
+}

@@ -161,6 +161,9 @@ type applier struct {
 	packageLines map[resource.Ref]resource.Line
 	// markNotes holds what protectPackage has to report about the packages that it has tried to mark.
 	markNotes map[resource.Ref]string
+	// mustKeepRunning is the result of findUninterruptible from the start of this apply.
+	mustKeepRunning    map[resource.Ref]bool
+	hasRestartedDocker bool // or has begun to
 
 	// The remaining fields serve Jobs.
 	turn             turn
@@ -224,6 +227,7 @@ func newApplier(w Work, ledger Ledger) *applier {
 	}
 	a.sortDeclaration()
 	a.declared = resourcesByRef(a.Declaration)
+	a.mustKeepRunning = a.findUninterruptible()
 	return a
 }
 

@@ -1,8 +1,11 @@
 package agent
 
 import (
+	"cmp"
 	"slices"
+	"strings"
 
+	"muster.internal/api"
 	"muster.internal/api/resource"
 )
 
@@ -36,4 +39,65 @@ func lostSettings(r *resource.Resource, o resource.Owned, current resource.State
 		}
 	}
 	return lost
+}
+
+var dockerService = resource.NewRef(resource.KindService, "docker.service")
+
+// findUninterruptible returns the containers of the placements for which no requested restart is due. The
+// control plane requests one only within the disruption budget.
+func (a *applier) findUninterruptible() map[resource.Ref]bool {
+	all := map[resource.Ref]bool{}
+	for _, w := range cmp.Or(a.Saved, a.Declaration).Workloads {
+		for _, ref := range w.Resources {
+			if ref.Kind() == resource.KindContainer {
+				o, _ := a.ledger.Get(ref)
+				all[ref] = a.lastRestartOf(ref).Restart <= o.Restarted
+			}
+		}
+	}
+	return all
+}
+
+// applyCutOffContainer is applyOwned for a container that needs Docker to restart. It restarts Docker if the
+// agent manages all the containers that this stops, and may interrupt them. Otherwise its line asks the
+// control plane for that, or names the containers that are in the way.
+func (a *applier) applyCutOffContainer(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
+	if a.hasRestartedDocker || a.DryRun || a.isPaused() {
+		return a.applyOwned(r, o, current, want)
+	}
+	var foreign []string
+	needsConsent := false
+	for _, name := range strings.Fields(current[resource.FieldStoppedByRepair]) {
+		ref := resource.NewRef(resource.KindContainer, name)
+		entry, known := a.ledger.Get(ref)
+		if !known || !isManaged(entry) || a.declared[ref] == nil {
+			foreign = append(foreign, name)
+		}
+		needsConsent = needsConsent || a.mustKeepRunning[ref]
+	}
+	if len(foreign) > 0 || needsConsent {
+		line, err := a.applyOwned(r, o, current, want)
+		if len(foreign) > 0 {
+			line.AddReason("restart Docker yourself, because that also stops " + api.ListSome(foreign) + ", which muster does not manage")
+		} else if line.Crashed {
+			line.AwaitsRuntimeRestart = true
+			line.AddReason("the agent does that when the disruption budget allows it")
+		}
+		return line, err
+	}
+
+	a.hasRestartedDocker = true
+	if err := a.machine.Restart(dockerService); err != nil {
+		return failedLine("cannot restart Docker, whose firewall rules were deleted: %v", err), nil
+	}
+	current, err := a.machine.Read(o.Ref)
+	if err != nil {
+		return unknownLine("cannot read its state after restarting Docker: %v", err), nil
+	}
+	line, err := a.applyOwned(r, o, current, want)
+	if line.Outcome == resource.OutcomeOK {
+		line.Outcome, line.Action = resource.OutcomeChanged, resource.LineRestarted
+	}
+	line.AddReason("the agent restarted Docker, whose firewall rules were deleted")
+	return line, err
 }

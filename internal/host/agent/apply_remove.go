@@ -391,7 +391,7 @@ func isAsFound(o resource.Owned, current resource.State) bool {
 // withoutRunDetails returns s without the fields that describe a particular execution of a workload, such
 // as how it failed.
 func withoutRunDetails(s resource.State) resource.State {
-	return withoutFields(s, resource.FieldInstance, resource.FieldFailure, resource.FieldLeftover)
+	return withoutFields(s, resource.FieldInstance, resource.FieldFailure, resource.FieldLeftover, resource.FieldStoppedByRepair)
 }
 
 // removalActions holds the word with which a report describes each kind of removal.

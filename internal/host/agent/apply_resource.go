@@ -92,6 +92,9 @@ func (a *applier) applyResource(r *resource.Resource) (resource.Line, error) {
 	if r.File != nil {
 		return a.applyFile(r, o, current, want)
 	}
+	if current[resource.FieldStoppedByRepair] != "" {
+		return a.applyCutOffContainer(r, o, current, want)
+	}
 	return a.applyOwned(r, o, current, want)
 }
 
@@ -376,7 +379,7 @@ func hasCrashed(current, want resource.State) bool {
 // wanted state. If it cannot, r has crashed or was changed outside muster. o is r's ledger entry.
 func (a *applier) expectsDifference(r *resource.Resource, o resource.Owned, want resource.State) bool {
 	switch {
-	case a.AfterPatch != nil, a.intact[o.Ref]:
+	case a.AfterPatch != nil, a.intact[o.Ref], r.Container != nil && a.hasRestartedDocker:
 		return true // the difference is a side effect of a patch, or of an earlier change in this apply
 	case o.Pending, o.Halted, r.IsStorage():
 		return true

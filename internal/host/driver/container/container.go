@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/containerd/errdefs"
@@ -126,6 +127,7 @@ func (c *Driver) Read(name string) (resource.State, error) {
 		state[resource.FieldFailure] = failure
 	} else if i.isRunningOnBridge() && c.firewall.hasLostRules() {
 		state[resource.FieldFailure] = lostRulesReason
+		state[resource.FieldStoppedByRepair] = strings.Join(e.stoppedByRestart(name), " ")
 	}
 	return state, nil
 }

@@ -2,16 +2,20 @@ package container
 
 import (
 	"bytes"
+	"context"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
+
+	"github.com/moby/moby/client"
 
 	"muster.internal/internal/host/tool"
 )
 
 const lostRulesReason = "its network is cut off, because Docker's firewall rules were deleted, as by \"flush ruleset\" in nftables.conf; " +
-	"restart docker.service, and list the firewall's files in its restart_on"
+	"a restart of docker.service restores them"
 
 // A firewall notices when the rules that Docker gave iptables are gone. Docker adds them only when it starts.
 type firewall struct {
@@ -50,6 +54,29 @@ func (f firewall) hasLostRules() (lost bool) {
 		}
 	}
 	return lost
+}
+
+// stoppedByRestart returns the names of the containers that a restart of Docker would interrupt. That always
+// includes the running container with the given name. It returns nil if Docker does not answer.
+func (e *engine) stoppedByRestart(name string) (all []string) {
+	ctx, cancel := context.WithTimeout(context.Background(), engineTimeout)
+	defer cancel()
+	if daemon, err := e.api.Info(ctx, client.InfoOptions{}); err == nil && daemon.Info.LiveRestoreEnabled {
+		return []string{name}
+	}
+	running, err := e.api.ContainerList(ctx, client.ContainerListOptions{})
+	if err != nil {
+		return nil
+	}
+	for _, c := range running.Items {
+		// A linked container also has names such as /web/db.
+		i := slices.IndexFunc(c.Names, func(name string) bool { return strings.Count(name, "/") == 1 })
+		if i >= 0 {
+			all = append(all, c.Names[i][1:])
+		}
+	}
+	slices.Sort(all)
+	return all
 }
 
 // isRunningOnBridge reports whether the container runs, and its traffic passes through a bridge of the runtime.
