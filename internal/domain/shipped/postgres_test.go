@@ -16,7 +16,7 @@ func TestPostgresWarnsOfPendingRestart(t *testing.T) {
 	// The program loads the functions of replica.py, and replaces those that ask Patroni and etcd.
 	const program = `import sys
 sys.modules["yaml"] = sys
-exec(open("postgres/replica.py").read().split("if os.getuid() == 0:")[0])
+exec(open("postgres/replica.py").read().split("if os.getuid() == 0")[0])
 wrong_version, reaches_etcd = lambda: None, lambda: True
 read_config = lambda: {"scope": "db", "name": "b", "postgresql": {"data_dir": ""}, "etcd3": {"cert": "/proc/self/stat"}}
 get = {"/config": {"synchronous_mode_strict": True}, "/cluster": {"members": [
@@ -108,6 +108,7 @@ func TestPostgresIsUnhealthyUnlessItAcceptsConnections(t *testing.T) {
 		for _, name := range []string{"bash", "timeout", "sed"} {
 			n.stub(name, "")
 		}
+		n.stub("stat", "echo 1000000000")
 		n.stub("setpriv", "echo "+c.answer+"; exit "+c.status)
 		out := n.run("postgres/health.sh", ".")
 		if strings.Contains(out, "does not accept connections ("+c.answer+")") != c.wantProblem {
@@ -136,7 +137,7 @@ func TestPostgresStartsWithoutAnEmptyLockFile(t *testing.T) {
 func TestPostgresNamesTheFullDiskOfACrashedPrimary(t *testing.T) {
 	const program = `import sys, types
 sys.modules["yaml"] = sys
-exec(open("postgres/replica.py").read().split("if os.getuid() == 0:")[0])
+exec(open("postgres/replica.py").read().split("if os.getuid() == 0")[0])
 wrong_version, reaches_etcd = lambda: None, lambda: True
 shutil.disk_usage = lambda path: types.SimpleNamespace(free=0)
 read_config = lambda: {"name": "a", "postgresql": {"data_dir": "."}, "etcd3": {"cert": "/proc/self/stat"}}
@@ -148,5 +149,63 @@ warnings()`
 	}
 	if !strings.HasPrefix(string(out), "warning DISK_LOW ") {
 		t.Errorf("got %q, want the warning DISK_LOW", out)
+	}
+}
+
+func TestPostgresIsUnhealthyOnAFullDisk(t *testing.T) {
+	for free, wantProblem := range map[string]bool{"4095 * 4096": true, "4096 * 4096": false} {
+		n := newStubbedNode(t)
+		for _, name := range []string{"bash", "timeout", "sed", "setpriv"} {
+			n.stub(name, "")
+		}
+		n.stub("stat", "echo '"+free+"'")
+		if out := n.run("postgres/health.sh", "."); strings.Contains(out, "is full") != wantProblem {
+			t.Errorf("with %s bytes free, want a problem: %v; got:\n%s", free, wantProblem, out)
+		}
+	}
+}
+
+func TestFailingPostgresPrimaryHandsOverAfterAMinute(t *testing.T) {
+	// The program runs the service for 200 simulated seconds, after the given statement has changed the situation.
+	const program = `import sys, types
+sys.modules["yaml"] = sys
+exec(open("postgres/replica.py").read().split("if os.getuid() == 0")[0])
+FAILOVER_LOCK, now, healthy_at, is_stopping = sys.argv[1], 0, [], False
+primary, standby = {"name": "a", "role": "leader"}, {"name": "b", "role": "sync_standby", "state": "running"}
+cluster = {"members": [primary, standby]}
+get = {"/config": {"ttl": 20}, "/cluster": cluster}.get
+read_config, reaches_etcd = lambda: {"name": "a", "postgresql": {"data_dir": "."}}, lambda: True
+def sleep(seconds):
+    global now
+    now += seconds
+    if now > 200:
+        sys.exit(0)
+def run(command, **options):
+    if command[1] == "kill":
+        print("killed at", now)
+    fails = now not in healthy_at if command[0] == "sh" else is_stopping
+    return types.SimpleNamespace(returncode=int(fails))
+time.sleep, time.monotonic, subprocess.run = sleep, lambda: now, run
+exec(sys.argv[2])
+failover()`
+	for situation, want := range map[string]string{
+		`pass`:                         "70\n",
+		`healthy_at = [60]`:            "130\n",
+		`healthy_at = [120]`:           "70\n190\n",
+		`healthy_at = range(200)`:      "",
+		`primary["name"] = "c"`:        "",
+		`standby["role"] = "replica"`:  "",
+		`standby["state"] = "stopped"`: "",
+		`cluster["pause"] = True`:      "",
+		`is_stopping = True`:           "",
+		`reaches_etcd = lambda: False`: "",
+	} {
+		out, err := exec.Command(testbed.Program(t, "python3"), "-c", program, t.TempDir()+"/lock", situation).CombinedOutput()
+		if err != nil {
+			t.Fatalf("%s: %v: %s", situation, err, out)
+		}
+		if got := regexp.MustCompile(`this primary .*\nkilled at `).ReplaceAllString(string(out), ""); got != want {
+			t.Errorf("with %s, the primary was killed at second %q, want %q", situation, got, want)
+		}
 	}
 }

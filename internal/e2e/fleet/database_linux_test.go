@@ -262,6 +262,7 @@ func TestPlacedDatabaseRecovery(t *testing.T) {
 	}
 	hosttest.Run(t, exec.Command("go", "build", "-o", f.shared+"/", "../../../cmd/muster"), "CGO_ENABLED=0")
 	f.runCases([]databaseCase{
+		{"primary that accepts no connections", true, f.testFailingPrimary},
 		{"removal", true, f.testRemoval},
 		{"expunge", true, f.testExpunge},
 		{"secrets", false, f.testSecrets},
@@ -429,6 +430,14 @@ func (f *databaseFleet) testPrimaryDrain() {
 	f.waitUntil("another replica takes writes", func() bool { return f.findPrimary() != nil })
 	primary.transition(lifecycle.Resume)
 	primary.awaitState(api.NodeInService)
+}
+
+// With its postmaster stopped, a primary keeps its sessions, including Patroni's, and cannot shut down.
+func (f *databaseFleet) testFailingPrimary() {
+	primary, synchronous, _ := f.awaitRoles()
+	siteHost{primary, f.guide}.sh("kill -STOP $(head -n 1 /var/lib/postgresql/*/postmaster.pid)")
+	f.waitUntil("the synchronous standby takes writes", func() bool { return f.query(synchronous, "select not pg_is_in_recovery()") == "t" })
+	siteHost{primary, f.guide}.sh("journalctl -u postgres-failover | grep 'handing over'")
 }
 
 func (f *databaseFleet) testRemoval() {

@@ -14,9 +14,15 @@ if ! timeout 7 flock /run/muster-postgres-health.lock sh -c "$write" "$1" >/dev/
 	exit 1
 fi
 
+# PostgreSQL stops when it cannot create a WAL file, which has 16 MiB. The write above needs no room.
+if [ -d "$1" ] && [ "$(($(stat --file-system --format='%a * %S' "$1")))" -lt $((16 << 20)) ]; then
+	echo "the file system of $1 is full; make room"
+	exit 1
+fi
+
 # Patroni keeps one session open, and calls the holder of the leader's lock ready even if its server does not run.
 bin=$(sed -n 's/^  bin_dir: //p' /etc/patroni/config.yml)
 if ! answer=$(setpriv --reuid=postgres --regid=postgres --clear-groups "$bin/pg_isready" --timeout=7 2>&1); then
-	echo "PostgreSQL does not accept connections ($answer); read journalctl -u patroni, or switch the node off so that the others go on without it"
+	echo "PostgreSQL does not accept connections ($answer); read journalctl -u patroni"
 	exit 1
 fi

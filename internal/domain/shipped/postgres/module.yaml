@@ -1,7 +1,8 @@
 # PostgreSQL 17 with three replicas and streaming replication, on Debian 13. Patroni runs on each
 # replica and elects the primary through the etcd module. An acknowledged write is on the primary and
 # one other replica, and only a replica that has it can be promoted: immediately after a clean
-# shutdown, or 20 seconds after the primary is lost. With one replica left, writes block. Without
+# shutdown, or 20 seconds after the primary is lost. A primary that fails its health command for a
+# minute is killed, and so replaced too. With one replica left, writes block. Without
 # etcd, the primary continues only while it reaches every standby. A replica is up once it is at most
 # 64 KiB behind. The others keep up to postgres_slot_limit of WAL for an absent replica, for six hours.
 # Beyond that, it is copied afresh when it returns. Moving or updating a replica requires one spare
@@ -129,6 +130,9 @@ resources:
       [Service]
       # A primary writes a checkpoint before it hands over.
       TimeoutStopSec=90
+      # A primary that postgres-failover has killed waits until a standby has taken over.
+      TimeoutStartSec=90
+      ExecStartPre=+/bin/sh -c 'umask 077; flock /run/muster-postgres-failover.lock true'
       ExecStartPre=/usr/bin/python3 /etc/patroni/replica.py check_version
       ExecStartPre=+/bin/bash /etc/patroni/firewall client /etc/patroni/etcd
       ExecStartPre=/bin/bash /etc/patroni/access
@@ -173,6 +177,19 @@ resources:
       [Install]
       WantedBy=multi-user.target
 - file:
+    path: /etc/systemd/system/postgres-failover.service
+    content: |
+      [Unit]
+      Description=Replace a PostgreSQL primary that keeps failing its health command
+      After=patroni.service
+      StartLimitIntervalSec=0
+      [Service]
+      ExecStart=/usr/bin/python3 /etc/patroni/replica.py failover
+      Restart=always
+      RestartSec=1
+      [Install]
+      WantedBy=multi-user.target
+- file:
     path: /etc/systemd/system/postgres-certificate.service
     template: |
       [Unit]
@@ -201,3 +218,6 @@ resources:
 - service:
     name: postgres-repair
   after: ["service:patroni"]
+- service:
+    name: postgres-failover
+  after: ["service:patroni", "file:/etc/patroni/health"]

@@ -1,5 +1,6 @@
-"""Answers muster's commands about one PostgreSQL replica, and repairs it after a long absence."""
+"""Answers muster's commands about one PostgreSQL replica, repairs it after a long absence, and ends a primary that fails."""
 
+import fcntl
 import json
 import os
 import pwd
@@ -15,6 +16,7 @@ import yaml
 
 CONFIG = "/etc/patroni/config.yml"
 GUIDE = "see docs/how-to/run-postgresql.md"
+FAILOVER_LOCK = "/run/muster-postgres-failover.lock"  # Patroni does not start while this is held
 SEGMENT = 16 << 20  # bytes in a WAL file
 FAILURES = (OSError, ValueError, HTTPException, subprocess.SubprocessError)
 
@@ -191,12 +193,59 @@ def repair():
         earlier = position
 
 
-if os.getuid() == 0:
+def is_replaceable_primary():
+    """Says whether this is a primary that a synchronous standby can replace."""
+    cluster, config = get("/cluster"), read_config()
+    primary, standby = find(cluster, "leader"), find(cluster, "sync_standby")
+    if not primary or primary["name"] != config["name"] or cluster.get("pause"):
+        return False
+    if not standby or standby["state"] not in ("streaming", "in archive recovery", "running"):
+        return False
+    # A Patroni that is being stopped hands over by itself.
+    return subprocess.run(["systemctl", "is-active", "--quiet", "patroni"]).returncode == 0
+
+
+def is_healthy():
+    return subprocess.run(["sh", "/etc/patroni/health", read_config()["postgresql"]["data_dir"]], timeout=60).returncode == 0
+
+
+def hand_over():
+    """Kills Patroni and PostgreSQL, and keeps them down until the leader's lock in etcd has expired. A switchover
+    would wait for a checkpoint, which a failing server may never finish. The standby has every acknowledged write."""
+    ttl = int(get("/config").get("ttl", 30))
+    print("this primary has failed its health command for a minute; handing over to the synchronous standby", flush=True)
+    with open(os.open(FAILOVER_LOCK, os.O_CREAT | os.O_WRONLY, 0o600), "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        subprocess.run(["systemctl", "kill", "--signal=KILL", "patroni"], timeout=30)
+        time.sleep(ttl + 20)
+
+
+def failover():
+    """Patroni keeps a primary that accepts no connections or writes, so this replaces it after a minute. It does so
+    only once until this replica is a healthy primary again, or a fault of all replicas would cause failovers for ever."""
+    failing_since, has_handed_over = None, False
+    while True:
+        time.sleep(10)
+        try:
+            if not is_replaceable_primary():
+                failing_since = None
+            elif is_healthy():
+                failing_since, has_handed_over = None, False
+            elif failing_since is None:
+                failing_since = time.monotonic()
+            elif time.monotonic() - failing_since >= 60 and not has_handed_over and reaches_etcd():
+                hand_over()
+                has_handed_over = True
+        except FAILURES:
+            failing_since = None  # Patroni is not up, so its lock expires by itself
+
+
+if os.getuid() == 0 and sys.argv[1] != "failover":
     user = pwd.getpwnam("postgres")
     os.setgroups([])
     os.setgid(user.pw_gid)
     os.setuid(user.pw_uid)
 try:
-    {f.__name__: f for f in (check_version, ok_to_stop, warnings, repair)}[sys.argv[1]]()
+    {f.__name__: f for f in (check_version, ok_to_stop, warnings, repair, failover)}[sys.argv[1]]()
 except FAILURES as e:
     sys.exit(f"cannot query Patroni or PostgreSQL: {getattr(e, 'stderr', None) or e}")
