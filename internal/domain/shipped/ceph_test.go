@@ -135,6 +135,29 @@ func TestCephMonitorFinishesInterruptedDeparture(t *testing.T) {
 	}
 }
 
+func TestCephMonitorStaysWhileClocksDiffer(t *testing.T) {
+	testbed.Program(t, "jq")
+	common, err := os.ReadFile("ceph-mon/common.sh")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for checks, want := range map[string]string{
+		`{"OSD_DOWN": {"muted": false}}`:       "",
+		`{"MON_CLOCK_SKEW": {"muted": true}}`:  "",
+		`{"MON_CLOCK_SKEW": {"muted": false}}`: "the monitors' clocks differ (MON_CLOCK_SKEW); synchronize them with the chrony module\n",
+	} {
+		n := newStubbedNode(t, "jq", "tail")
+		n.write("common.sh", string(common)+`read_as() { echo '[null, {"checks": `+checks+`}]'; }`)
+		n.write("settings", "placement_name=a\nplacement_id=1\n")
+		if err := os.MkdirAll(path.Join(n.dir, "muster-a-1/store"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if got := n.run("ceph-mon/mon.sh", "ok_to_stop", "/var/lib/ceph/", ""); got != want {
+			t.Errorf("with the checks %s: got %q, want %q", checks, got, want)
+		}
+	}
+}
+
 func TestCephHealthChecks(t *testing.T) {
 	cmd := exec.Command(testbed.Program(t, "jq"), "-r", "-f", "ceph-mon/health.jq")
 	cmd.Stdin = strings.NewReader(`{"checks": {

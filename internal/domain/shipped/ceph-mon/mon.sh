@@ -165,7 +165,10 @@ stopping() {
 
 ok_to_stop() {
 	[ -d "$store" ] || yes "mon.$name is not a member"
-	read_as client.admin "mon ok-to-stop: $name" >/dev/null || no "the monitors may have no quorum without mon.$name"
+	answers=$(read_as client.admin "mon ok-to-stop: $name" health) || no "the monitors may have no quorum without mon.$name"
+	# Ceph counts a monitor with a wrong clock, although the others may be unable to keep a quorum with it.
+	skewed=$(echo "$answers" | jq '.[1].checks.MON_CLOCK_SKEW | . != null and (.muted | not)')
+	[ "$skewed" = false ] || no "the monitors' clocks differ (MON_CLOCK_SKEW); synchronize them with the chrony module"
 }
 
 # release_clients frees the OSDs and other clients that are stuck on this monitor, which has stopped for good.
