@@ -12,6 +12,8 @@ type MachineView struct {
 	// Name is the hostname, or else the serial number or another identifier. A removed server no
 	// longer uses its hostname here once another server has taken that name.
 	Name string `json:"name"`
+	// NameIsKept is set if the server awaits setup, and Name is that of its former node. See Kept.
+	NameIsKept bool `json:"name_is_kept,omitempty"`
 	// SharedNames lists the values among Name, Serial and ServerUUID that could also select another
 	// server. To refer to this server, use ID instead of them.
 	SharedNames []string      `json:"shared_names,omitempty"`

@@ -139,6 +139,9 @@ const (
 	// unverified is for a name that a machine without approval reports, or the hostname or address of a
 	// node that has left the fleet.
 	unverified trust = iota
+	// kept is for the name that a machine has kept through a reset. An admin gave it that name, but may since have
+	// given it to another.
+	kept
 	// accepted is for a name of a machine that an admin has approved or imported.
 	accepted
 	// ownUUID is for the UUID under which a machine is registered. It is unique, but ranks below ownID
@@ -162,6 +165,8 @@ func (r reference) trustIn(v *api.MachineView) trust {
 	case v.NodeID != "" && r.isIdentifier(v):
 		// A former node keeps its identifiers, but its hostname and address may have passed to another server.
 		return accepted
+	case v.NameIsKept && r.is(v.Name):
+		return kept
 	}
 	return unverified
 }
@@ -206,7 +211,8 @@ func (r reference) lookUp(all []*entry) []*entry {
 	})
 	best := r.highest(found)
 	return filter(found, func(e *entry) bool {
-		mayCompete := best == accepted || best == ownUUID && e.MachineState == api.MachineConflict
+		isAccepted := best == accepted || best == kept
+		mayCompete := isAccepted || best == ownUUID && e.MachineState == api.MachineConflict
 		return r.trustIn(&e.MachineView) == best || mayCompete && r.isIdentifier(&e.MachineView)
 	})
 }

@@ -136,3 +136,16 @@ func TestStrangersTakeNoNameFromANode(t *testing.T) {
 		}
 	}
 }
+
+func TestKeptNameRanksBetweenANodeAndAStranger(t *testing.T) {
+	for name, want := range map[string]string{"old01": "kept", "web01": "m001-id"} {
+		f, r := healthyFleet(1)
+		r.Machines = append(r.Machines, api.Machine{ID: "kept", State: api.MachineKnown, ServerUUID: uuidOf(8), Kept: api.Kept{Hostname: name}})
+		r.Registrations = append(r.Registrations,
+			api.Registration{ServerUUID: uuidOf(8), State: api.AwaitingSetup, Hostname: name},
+			api.Registration{ServerUUID: uuidOf(9), State: api.Pending, Hostname: name})
+		if got, err := New(f, r).Find(name); got.ID != want {
+			t.Errorf("%s finds %q, %v; want %q", name, got.ID, err, want)
+		}
+	}
+}

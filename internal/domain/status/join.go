@@ -149,6 +149,7 @@ func (s *server) view(now time.Time) api.MachineView {
 	}
 	v.Name = cmp.Or(registration.Hostname, nodeName, expected.Hostname, v.Serial, registration.ServerUUID, s.boot.MAC,
 		machine.ID, expected.ID)
+	v.NameIsKept = registration.State == api.AwaitingSetup && v.Name == machine.Kept.Hostname && v.Name != ""
 	v.Note = machine.Note
 	if node.ID == "" || node.State == api.NodeDecommissioned {
 		// Without a live node, the view shows the labels that the next setup would offer.
