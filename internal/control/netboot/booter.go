@@ -21,7 +21,7 @@ FROM registrations r LEFT JOIN images i ON i.digest = r.pi_digest AND i.kind = '
 WHERE state = 'setting_up' ORDER BY server_uuid`)
 
 	busBurnInsQuery = db.Define("feed/burn-ins", `
-SELECT b.burn_in_id, b.seconds, r.session, r.session_booter
+SELECT b.burn_in_id, b.seconds, r.session, r.server_uuid, r.session_booter
 FROM burn_ins b JOIN registrations r ON r.server_uuid = b.server_uuid
 WHERE b.node_id = '' AND b.deadline IS NOT NULL AND r.session <> ''`)
 
@@ -46,7 +46,7 @@ func (op Operations) readFeed(ctx context.Context, after int64) (api.BooterFeed,
 func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (api.BooterFeed, error) {
 	var f api.BooterFeed
 	err := s.Snapshot(ctx, "reading the booter feed", func(r *db.ReadTx) error {
-		f = api.BooterFeed{Installs: []api.Install{}}
+		f = api.BooterFeed{}
 		from := after
 		if _, err := r.Get(db.ChangeHeadQuery, nil, &f.Seq); err != nil {
 			return err
@@ -76,39 +76,52 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 		if f.Prefetch, err = images.FindRolloutImages(r); err != nil {
 			return err
 		}
-		err = r.Each(busBurnInsQuery, nil, func(scan db.Scan) error {
-			var b api.BusBurnIn
-			var booter string
-			err := scan(&b.ID, &b.Seconds, &b.Session, &booter)
-			if !scope.foreignBooters[booter] {
-				f.BurnIns = append(f.BurnIns, b)
-			}
-			return err
-		})
-		if err != nil {
+		if f.BurnIns, err = scope.findBurnIns(); err != nil {
 			return err
 		}
-		return r.Each(runningInstallsQuery, nil, func(scan db.Scan) error {
-			var i api.Install
-			var bundle, booter string
-			var deadline *time.Time
-			err := scan(&i.ServerUUID, &i.Attempt, &i.Session, &bundle, &deadline, &i.OperationID,
-				&i.CloudImage.Name, &i.CloudImage.Digest, &booter)
-			if err != nil {
-				return err
-			}
-			if scope.foreignBooters[booter] {
-				return nil
-			}
-			i.Taken = bundle == "taken" // the booter has fetched the machine's credentials
-			if deadline != nil {
-				i.Deadline = *deadline
-			}
-			f.Installs = append(f.Installs, i)
-			return nil
-		})
+		f.Installs, err = scope.findInstalls()
+		return err
 	})
 	return f, err
+}
+
+// findBurnIns returns the burn-ins of the new machines that are not foreign.
+func (s booterScope) findBurnIns() ([]api.BusBurnIn, error) {
+	machines := map[string]scopedMachine{} // by the ID of the burn-in
+	all, err := db.Collect(s.from, busBurnInsQuery, nil, func(scan db.Scan) (b api.BusBurnIn, err error) {
+		var m scopedMachine
+		err = scan(&b.ID, &b.Seconds, &b.Session, &m.uuid, &m.booter)
+		machines[b.ID] = m
+		return b, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	err = removeWhere(&all, func(b api.BusBurnIn) (bool, error) {
+		return s.isForeignWork(machines[b.ID].uuid, machines[b.ID].booter)
+	})
+	return all, err
+}
+
+// findInstalls returns the running setups of the machines that are not foreign. The list is never nil.
+func (s booterScope) findInstalls() ([]api.Install, error) {
+	announcers := map[string]string{} // by the machine's UUID
+	all, err := db.Collect(s.from, runningInstallsQuery, nil, func(scan db.Scan) (i api.Install, err error) {
+		var bundle, booter string
+		var deadline *time.Time
+		err = scan(&i.ServerUUID, &i.Attempt, &i.Session, &bundle, &deadline, &i.OperationID, &i.CloudImage.Name, &i.CloudImage.Digest, &booter)
+		announcers[i.ServerUUID] = booter
+		i.Taken = bundle == "taken" // the booter has fetched the machine's credentials
+		if deadline != nil {
+			i.Deadline = *deadline
+		}
+		return i, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	err = removeWhere(&all, func(i api.Install) (bool, error) { return s.isForeignWork(i.ServerUUID, announcers[i.ServerUUID]) })
+	return append([]api.Install{}, all...), err
 }
 
 // ReportBooter stores a booter's latest status. The status itself is not audited and

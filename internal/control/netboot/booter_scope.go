@@ -129,6 +129,19 @@ func (s booterScope) findMachine(text string) (m scopedMachine, err error) {
 	return m, nil
 }
 
+// isForeignWork reports whether a setup or burn-in is foreign. announcer is the booter through which its machine
+// announced itself. That usually settles it without a query, which matters because each feed asks about all such work.
+func (s booterScope) isForeignWork(uuid, announcer string) (bool, error) {
+	if s.booter == nil || s.booter.Name == announcer {
+		return false, nil
+	}
+	if s.foreignBooters[announcer] {
+		return true, nil
+	}
+	m, err := s.findMachine(uuid)
+	return m.isForeign, err
+}
+
 // hideForeign finds the boot records in feed that belong to networks which the booter does not serve, and
 // replaces each with a stub that only says why the booter must not serve the NIC. Leaving the record out
 // would not do, because the booter would keep using any earlier version that it has. Both arguments list

@@ -35,11 +35,18 @@ func newNames(old, newNetworks []api.AdminNetwork) map[string]string {
 }
 
 // authorizeBooterNetworks requires an admin for a change of networks that would make a booter serve a
-// new prefix. Booters refer to networks by name, so giving an existing name another prefix has that effect.
+// new prefix, also if it has yet to join. Booters refer to networks by name, so giving an existing name another prefix has that effect.
 func authorizeBooterNetworks(t *store.Tx, old, next []api.AdminNetwork) error {
 	booters, err := store.FindJoinedBooters(t)
 	if err != nil {
 		return err
+	}
+	tokens, err := t.FindTokenNetworks()
+	if err != nil {
+		return err
+	}
+	for id, networks := range tokens {
+		booters = append(booters, &store.Booter{Name: "of the unused token " + id, Networks: networks})
 	}
 	newName := newNames(old, next)
 	for _, b := range booters {

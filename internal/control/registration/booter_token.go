@@ -13,10 +13,7 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-var (
-	setTokenNetworksQuery = db.Define("keys/set-networks", `UPDATE api_keys SET networks = $2 WHERE id = $1`)
-	tokenNetworksQuery    = db.Define("keys/networks", `SELECT networks FROM api_keys WHERE id = $1`)
-)
+var tokenNetworksQuery = db.Define("keys/networks", `SELECT networks FROM api_keys WHERE id = $1`)
 
 // IssueBooterToken returns a token with which a new booter can join and serve the given networks. The
 // token encodes an API key of scope join, so it is listed, revoked and pruned like any other key.
@@ -37,7 +34,7 @@ func (op Operations) IssueBooterToken(ctx context.Context, n api.BooterNetworks)
 		if err != nil {
 			return err
 		}
-		return t.UpdateOne(setTokenNetworksQuery, k.ID, encodeNetworks(networks))
+		return t.SaveTokenNetworks(k.ID, networks)
 	})
 	if err != nil {
 		return api.BooterToken{}, err

@@ -15,13 +15,16 @@ import (
 const booterColumns = `addresses, name, key_id, enroll_key_id, networks, networks_seq`
 
 var (
-	booterStatusesQuery  = db.Define("booters/list", `SELECT name, networks, document, last_seen FROM booters ORDER BY name`)
-	allBootersQuery      = db.Define("booters/identities", `SELECT `+booterColumns+` FROM booters ORDER BY name`)
-	booterByNameQuery    = db.Define("booters/by-name", `SELECT `+booterColumns+` FROM booters WHERE name = $1`)
-	booterByKeyQuery     = db.Define("booters/by-key", `SELECT `+booterColumns+` FROM booters WHERE key_id = $1 OR enroll_key_id = $1`)
-	machineNetworksQuery = db.Define("booters/machine-networks", `SELECT network FROM boot_records WHERE server_uuid = $1 AND server_uuid <> ''`)
-	booterNetworksQuery  = db.Define("booters/set-networks", `UPDATE booters SET networks = $2, networks_seq = $3 WHERE name = $1`)
-	getPolicyQuery       = db.Define("policy/get", `SELECT document, seq FROM boot_policy WHERE id = 1`)
+	booterStatusesQuery   = db.Define("booters/list", `SELECT name, networks, document, last_seen FROM booters ORDER BY name`)
+	allBootersQuery       = db.Define("booters/identities", `SELECT `+booterColumns+` FROM booters ORDER BY name`)
+	booterByNameQuery     = db.Define("booters/by-name", `SELECT `+booterColumns+` FROM booters WHERE name = $1`)
+	booterByKeyQuery      = db.Define("booters/by-key", `SELECT `+booterColumns+` FROM booters WHERE key_id = $1 OR enroll_key_id = $1`)
+	machineNetworksQuery  = db.Define("booters/machine-networks", `SELECT network FROM boot_records WHERE server_uuid = $1 AND server_uuid <> ''`)
+	booterNetworksQuery   = db.Define("booters/set-networks", `UPDATE booters SET networks = $2, networks_seq = $3 WHERE name = $1`)
+	setTokenNetworksQuery = db.Define("keys/set-networks", `UPDATE api_keys SET networks = $2 WHERE id = $1`)
+	tokenNetworksQuery    = db.Define("keys/token-networks", `
+SELECT id, networks FROM api_keys WHERE scope <> 'agent' AND scope = 'join' AND expires_at > $1 ORDER BY created_at, id`)
+	getPolicyQuery = db.Define("policy/get", `SELECT document, seq FROM boot_policy WHERE id = 1`)
 )
 
 // A Booter is the record of a muster-booter that has joined the control plane.
@@ -91,23 +94,61 @@ func (t *Tx) SaveBooterNetworks(booter string, networks []string, seq int64) err
 	return t.UpdateOne(booterNetworksQuery, booter, string(encoded), seq)
 }
 
-// RenameBooterNetworks renames networks in the list of every booter. newName maps old names to new
-// names; a name that it lacks stays unchanged.
-func (t *Tx) RenameBooterNetworks(newName map[string]string, seq int64) error {
-	all, err := FindJoinedBooters(t)
+// FindTokenNetworks returns the networks of the booters' tokens that can still be used, by the ID of the token's key.
+func (t *Tx) FindTokenNetworks() (map[string][]string, error) {
+	all := map[string][]string{}
+	err := t.Each(tokenNetworksQuery, []any{t.Now}, func(scan db.Scan) error {
+		var id, encoded string
+		if err := scan(&id, &encoded); err != nil {
+			return err
+		}
+		var networks []string
+		err := json.Unmarshal([]byte(encoded), &networks)
+		all[id] = networks
+		return err
+	})
+	return all, err
+}
+
+// SaveTokenNetworks replaces the list of networks that a booter will serve once it has joined with the given key.
+func (t *Tx) SaveTokenNetworks(keyID string, networks []string) error {
+	encoded, err := json.Marshal(networks)
 	if err != nil {
 		return err
 	}
-	for _, b := range all {
-		var names []string
-		for _, name := range b.Networks {
-			names = append(names, cmp.Or(newName[name], name))
+	return t.UpdateOne(setTokenNetworksQuery, keyID, string(encoded))
+}
+
+// RenameBooterNetworks renames networks in the list of every booter, and of every token for a new one.
+// newName maps old names to new names; a name that it lacks stays unchanged.
+func (t *Tx) RenameBooterNetworks(newName map[string]string, seq int64) error {
+	renamed := func(old []string) []string {
+		names := slices.Clone(old)
+		for i, name := range names {
+			names[i] = cmp.Or(newName[name], name)
 		}
+		slices.Sort(names)
+		return slices.Compact(names)
+	}
+	booters, err := FindJoinedBooters(t)
+	if err != nil {
+		return err
+	}
+	for _, b := range booters {
+		names := renamed(b.Networks)
 		if slices.Equal(names, b.Networks) {
 			continue
 		}
-		slices.Sort(names)
-		if err := t.SaveBooterNetworks(b.Name, slices.Compact(names), seq); err != nil {
+		if err := t.SaveBooterNetworks(b.Name, names, seq); err != nil {
+			return err
+		}
+	}
+	tokens, err := t.FindTokenNetworks()
+	if err != nil {
+		return err
+	}
+	for id, networks := range tokens {
+		if err := t.SaveTokenNetworks(id, renamed(networks)); err != nil {
 			return err
 		}
 	}

@@ -122,6 +122,10 @@ func TestBooterAffectsOnlyItsNetworks(t *testing.T) {
 		if knowsVictim(feed) || len(feed.Installs) > 0 || len(feed.Policy.Networks) != 1 {
 			p.Errorf("the feed has the other network: %+v", feed)
 		}
+		p.OK(p.Admin.SetBooterNetworks(ctx, "b1", api.BooterNetworks{Networks: []string{"far", "lab"}}))
+		if got := Must[api.BooterFeed](p)(far.Feed(ctx, "", 0, 0)).Installs; len(got) > 0 {
+			p.Errorf("the feed has the setups %+v of a booter that also serves another network, want none", got)
+		}
 		p.OK(p.Admin.SetBooterNetworks(ctx, "far", api.BooterNetworks{Networks: []string{"far", "lab"}}))
 		if feed = Must[api.BooterFeed](p)(far.Feed(ctx, "", feed.Seq, 0)); !knowsVictim(feed) || len(feed.Policy.Networks) != 2 {
 			p.Errorf("the feed lacks the new network: %+v", feed)

@@ -8,6 +8,7 @@ import (
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/proto/enrolltoken"
 )
 
 func (b farBooter) sight(p *Server, mac string) []api.BootRecord {
@@ -113,5 +114,28 @@ func TestOnlyAdminGivesBooterAnotherPrefix(t *testing.T) {
 		p.WantProblem(set(lab, other), api.CodeForbidden)
 		editPolicy(p, func(b *api.BootPolicy) { b.Networks = append(b.Networks, other) })
 		p.OK(set(lab, other, api.AdminNetwork{Name: "new", Prefix: far.Prefix, Start: far.Start, End: far.End}))
+	})
+}
+
+func TestUnusedBooterTokenKeepsItsPrefix(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx := p.Context()
+		p.AddBootImage()
+		blue := api.AdminNetwork{Name: "blue", Prefix: "10.78.0.0/24", Start: "10.78.0.100", End: "10.78.0.199"}
+		editPolicy(p, func(b *api.BootPolicy) { b.Networks = append(b.Networks, blue) })
+		issued := Must[api.BooterToken](p)(p.Admin.IssueBooterToken(ctx, api.BooterNetworks{Networks: []string{"blue"}}))
+
+		policy := MustCall(p, p.Admin.BootPolicy)
+		policy.Networks[1] = api.AdminNetwork{Name: "blue", Prefix: "10.79.0.0/24", Start: "10.79.0.100", End: "10.79.0.199"}
+		p.WantProblem(ErrorOf(p.Full.SetBootPolicy(ctx, policy)), api.CodeForbidden)
+		editPolicy(p, func(b *api.BootPolicy) { b.Networks[0].Name, b.Networks[1].Name = "blue", "lab" })
+
+		token, err := enrolltoken.Decode(issued.Token)
+		p.OK(err)
+		keys := Must[api.BooterKeys](p)(p.Anonymous.WithToken(token.APIKey()).JoinBooter(ctx, api.JoinRequest{Booter: "new"}))
+		got := Must[api.BooterFeed](p)(p.Anonymous.WithToken(keys.Booter).Feed(ctx, "", 0, 0)).Policy.Networks
+		if len(got) != 1 || got[0].Prefix != blue.Prefix {
+			p.Errorf("the booter serves %+v, want only %s", got, blue.Prefix)
+		}
 	})
 }
