@@ -80,17 +80,24 @@ func (d *DB) IsDiskFull() bool {
 
 // checkEssential returns an error unless the transaction may be committed on a full disk. It may if it
 // is marked Essential, or if a person takes an action that helps to regain control, such as logging
-// in.
-func (t *Tx) checkEssential() error {
+// in. The last half of the ballast is kept for admins and for musterd's next start.
+func (t *Tx) checkEssential(ballast diskspace.Ballast) error {
+	if t.Essential {
+		return nil
+	}
 	byPersonsKey := t.Caller.KeyID != "" && t.Caller != api.SystemCaller && !t.Caller.IsMachine()
 	byPerson := t.Caller.Operator != "" || byPersonsKey
 	regainsControl := slices.ContainsFunc(t.audited, func(e api.AuditEntry) bool { return audit.IsEssential(e.Action) })
-	if t.Essential || (byPerson && regainsControl) {
-		return nil
+	if !byPerson || !regainsControl {
+		return api.Problemf(api.CodeUnavailable,
+			"musterd's disk is full, so it only lets people log in, revoke access and remove images or packages; "+
+				"nothing was changed: free space on its host, or run muster image rm")
 	}
-	return api.Problemf(api.CodeUnavailable,
-		"musterd's disk is full, so it only lets people log in, revoke access and remove images or packages; "+
-			"nothing was changed: free space on its host, or run muster image rm")
+	if t.Caller.Role != api.Admin && ballast.Held() <= diskspace.BallastBytes/2 {
+		return api.Problemf(api.CodeUnavailable,
+			"musterd's disk is full, and the rest of its emergency room is kept for admins; nothing was changed: ask an admin to free space")
+	}
+	return nil
 }
 
 // diskState is what the writer knows about the disk during one transaction.
@@ -154,7 +161,7 @@ func (w *groupWriter) reuseLog(ctx context.Context) {
 	growth := size - file.Size()
 	if growth > 0 {
 		mayRelease := w.disk.released || !w.disk.full
-		if !mayRelease || growth > u.Free+e.ballast().Held()/2 {
+		if !mayRelease || growth > u.Free+max(e.ballast().Held()-diskspace.StartBytes, 0)/2 {
 			return // letting the log grow uses less of the remaining space than a checkpoint
 		}
 		e.ballast().Release(growth)

@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/url"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -113,9 +114,20 @@ func (e *sqlite) open(ctx context.Context, at Location) (*sql.DB, *sql.DB, error
 	}
 	e.uri = SQLiteURI(path)
 	// The ballast is a set of filler files that reserve disk space. Delete a part of it in case the disk
-	// is full, because even a read creates the index file of the write-ahead log.
-	e.ballast().Release(diskspace.PieceBytes)
-	return e.openPools(ctx, "journal_mode(WAL)", "synchronous(FULL)", "wal_autocheckpoint(4000)", walLimit, writerCache)
+	// is full, because even a read creates the index file of the write-ahead log. The program that has filled
+	// the disk may take that space first.
+	for try := 1; ; try++ {
+		e.ballast().ReleaseForStart()
+		writer, reader, err := e.openPools(ctx, "journal_mode(WAL)", "synchronous(FULL)", "wal_autocheckpoint(4000)", walLimit, writerCache)
+		if err == nil || try == maxFullAttempts {
+			return writer, reader, err
+		}
+		u, measureErr := diskspace.Measure(filepath.Dir(path))
+		lacksSpace := measureErr == nil && u.Free < diskspace.PieceBytes
+		if !lacksSpace {
+			return nil, nil, err
+		}
+	}
 }
 
 // walLimit shrinks the write-ahead log to 64 MiB after a long read or a large transaction has made

@@ -428,7 +428,7 @@ func (w *groupWriter) runJob(t *Tx, j *job, savepoints, onlyJob bool) error {
 	if t.wrote {
 		if w.disk.full {
 			// On a full disk, refuse all writes except essential ones, such as a login.
-			err = cmp.Or(err, t.checkEssential())
+			err = cmp.Or(err, t.checkEssential(w.db.onDisk().ballast()))
 		}
 		canRollBackAlone := savepoints || onlyJob
 		if err != nil && !canRollBackAlone {

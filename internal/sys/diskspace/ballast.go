@@ -16,6 +16,8 @@ const (
 	PieceBytes   = 256 << 10
 	pieces       = 16
 	BallastBytes = pieces * PieceBytes
+	// StartBytes is the part of a Ballast that only ReleaseForStart frees.
+	StartBytes = 2 * PieceBytes
 )
 
 // A Ballast is the path of a directory of files that only occupy disk space. They are deleted when
@@ -78,8 +80,7 @@ func (b Ballast) Refill() error {
 	return nil
 }
 
-// writePiece always creates a new file. Root runs commands in the state directory of another user, who
-// could have put a link at the path.
+// writePiece always creates a new file, and so follows no link.
 func writePiece(path string) error {
 	_ = os.Remove(path) // if something stays at the path, creating the file fails
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
@@ -90,14 +91,19 @@ func writePiece(path string) error {
 	return errors.Join(err, f.Close())
 }
 
-// Release deletes as many pieces as it takes to have n bytes free. It returns no error: if too
-// little is free afterwards, the caller's own write fails.
-func (b Ballast) Release(n int64) {
+// Release deletes as many pieces as it takes to have n bytes free, but keeps StartBytes. It returns no
+// error: if too little is free afterwards, the caller's own write fails.
+func (b Ballast) Release(n int64) { b.release(n, StartBytes/PieceBytes) }
+
+// ReleaseForStart frees one piece's worth of space for a program that cannot start without it.
+func (b Ballast) ReleaseForStart() { b.release(PieceBytes, 0) }
+
+func (b Ballast) release(n int64, keptPieces int) {
 	u, err := Measure(filepath.Dir(string(b)))
 	if err != nil {
 		return
 	}
-	for i := b.count(); i > 0 && u.Free < n; i-- {
+	for i := b.count(); i > keptPieces && u.Free < n; i-- {
 		os.Remove(b.piece(i - 1))
 		u.Free += PieceBytes
 	}
