@@ -1,28 +1,56 @@
 package main
 
 import (
+	"errors"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 )
 
-func TestCommandsOfRootLeaveFilesToTheService(t *testing.T) {
+const serviceUser = 4321
+
+// newServiceDir returns an empty state directory that belongs to another user than root.
+func newServiceDir(t *testing.T) string {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
-	t.Parallel()
-	const service = 4321
-	newServiceDir := func() string {
-		dir := t.TempDir()
-		check(t, os.Chown(dir, service, service))
-		return dir
+	dir, err := os.MkdirTemp("", "service-") // the user cannot reach a directory of t.TempDir
+	check(t, err)
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	check(t, os.Chown(dir, serviceUser, serviceUser))
+	return dir
+}
+
+// wantProcess is like wantRun, but starts a process, because the command changes the user of its whole process.
+func wantProcess(t *testing.T, code int, text string, args ...string) {
+	t.Helper()
+	self, err := os.Executable()
+	check(t, err)
+	cmd := exec.CommandContext(t.Context(), self, args...)
+	cmd.Env = append(os.Environ(), runAsDaemon+"=1")
+	out, _ := cmd.CombinedOutput()
+	if got := cmd.ProcessState.ExitCode(); got != code || !strings.Contains(string(out), text) {
+		t.Fatalf("musterd %s: exit code %d, want %d and %q:\n%s", strings.Join(args, " "), got, code, text, out)
 	}
+}
+
+// newPrivateDir returns a directory that only root can reach.
+func newPrivateDir(t *testing.T) string {
+	dir := t.TempDir()
+	check(t, os.Chmod(filepath.Dir(dir), 0o700))
+	return dir
+}
+
+func TestCommandsOfRootLeaveFilesToTheService(t *testing.T) {
+	t.Parallel()
 	wantOwners := func(command, dir string) {
 		check(t, filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
 			check(t, err)
-			want := uint32(service)
+			want := uint32(serviceUser)
 			if info.Name() == "private" {
 				want = 0
 			}
@@ -32,18 +60,38 @@ func TestCommandsOfRootLeaveFilesToTheService(t *testing.T) {
 			return nil
 		}))
 	}
+	dir, private := newServiceDir(t), newPrivateDir(t)
 	recipient, identity := newBackupKey(t)
-	archive, dir := filepath.Join(t.TempDir(), "archive"), newServiceDir()
-	wantRun(t, 0, "Wrote", "backup", "--dir", newStateDir(t), "--recipient", recipient, archive)
-	wantRun(t, 0, "Restored", "restore", "--dir", dir, "--identity", identity, archive)
+	wantRun(t, 0, "Wrote", "backup", "--dir", newStateDir(t), "--recipient", recipient, private+"/first")
+	wantProcess(t, 0, "Restored", "restore", "--dir", dir, "--identity", identity, private+"/first")
 	wantOwners("restore", dir)
+	wantProcess(t, 0, "Wrote", "backup", "--dir", dir, "--recipient", recipient, private+"/second")
+	wantOwners("backup", dir)
 
 	check(t, os.WriteFile(filepath.Join(dir, "private"), nil, 0o600))
 	check(t, os.Remove(filepath.Join(dir, "master.key")))
-	wantRun(t, 0, "", "adopt-master-key", "--dir", dir)
+	wantProcess(t, 0, "", "adopt-master-key", "--dir", dir)
 	wantOwners("adopt-master-key", dir)
 
-	dir = newServiceDir()
-	wantRun(t, 0, "", "key", "create", "--scope", "metrics", "--dir", dir)
+	dir = newServiceDir(t)
+	wantProcess(t, 0, "", "key", "create", "--scope", "metrics", "--dir", dir)
 	wantOwners("key create", dir)
+
+	// A master key outside the state directory may be root's alone.
+	flags := []string{"--dir", newServiceDir(t), "--master-key-file", private + "/master.key"}
+	wantProcess(t, 0, "Restored", append(flags, "restore", "--identity", identity, private+"/second")...)
+	wantProcess(t, 0, "Wrote", append(flags, "backup", "--recipient", recipient, private+"/third")...)
+}
+
+func TestCommandsOfRootFollowNoLinkOfTheService(t *testing.T) {
+	t.Parallel()
+	dir, ofRoot := newServiceDir(t), newStateDir(t)
+	recipient, _ := newBackupKey(t)
+	for _, name := range []string{"muster.db", "master.key", "tls"} {
+		check(t, errors.Join(os.Symlink(filepath.Join(ofRoot, name), filepath.Join(dir, name)), os.Lchown(filepath.Join(dir, name), serviceUser, 0)))
+	}
+	wantProcess(t, 1, "permission denied", "key", "create", "--scope", "full", "--dir", dir)
+	wantProcess(t, 1, "cannot back up", "backup", "--dir", dir, "--recipient", recipient, t.TempDir()+"/archive")
+	wantProcess(t, 1, "path escapes", "ca", "--dir", dir)
+	wantProcess(t, 1, "belongs to user 4321", "--dir", dir, "--listen", "127.0.0.1:0")
 }

@@ -22,3 +22,16 @@ func TestOpenAddressesUsesOnlyMatchingFile(t *testing.T) {
 		}
 	}
 }
+
+func TestLinkOutOfTheDirectoryIsIgnored(t *testing.T) {
+	path, elsewhere := filepath.Join(t.TempDir(), "addresses"), filepath.Join(t.TempDir(), "addresses")
+	if err := save(elsewhere, contents{Configured: "https://a", Addresses: []string{"https://b"}}); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Symlink(elsewhere, path); err != nil {
+		t.Skip(err)
+	}
+	if got := load(path, "https://a").Addresses; got != nil {
+		t.Errorf("got the addresses %q through a link, want none", got)
+	}
+}

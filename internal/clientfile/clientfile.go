@@ -8,6 +8,7 @@ package clientfile
 import (
 	"encoding/json"
 	"os"
+	"path/filepath"
 
 	"muster.internal/internal/sys/atomicfile"
 )
@@ -22,7 +23,13 @@ type contents struct {
 // load returns the contents of the file at path. configID identifies the client's current configuration.
 // The result is empty if the file is unreadable, or was saved for another configuration.
 func load(path, configID string) (saved contents) {
-	b, err := os.ReadFile(path)
+	// A booter reads the file as root, in the directory of its unprivileged user, so no link may lead out of it.
+	dir, err := os.OpenRoot(filepath.Dir(path))
+	if err != nil {
+		return contents{}
+	}
+	defer dir.Close()
+	b, err := dir.ReadFile(filepath.Base(path))
 	if err != nil {
 		return contents{}
 	}

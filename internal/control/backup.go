@@ -24,6 +24,7 @@ import (
 	"muster.internal/internal/control/pki"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/statedir"
+	"muster.internal/internal/sys/dirowner"
 	"muster.internal/internal/sys/diskspace"
 	"muster.internal/internal/sys/regularfile"
 )
@@ -58,8 +59,7 @@ func Backup(ctx context.Context, cfg Config, file string, recipientKeys []age.Re
 	case err != nil:
 		return b.BackupSummary, fmt.Errorf("cannot back up to %s: %w", file, err)
 	}
-	err = keepOwner(cfg.Dir, func() error { return backup.RecordMount(cfg.Dir, filepath.Dir(file)) })
-	if err != nil {
+	if err := backup.RecordMount(cfg.Dir, filepath.Dir(file)); err != nil {
 		b.Warnings = append(b.Warnings, "the next backup cannot check that its disk is mounted: "+err.Error())
 	}
 	if b.damage != nil {
@@ -129,7 +129,8 @@ func (b *backupJob) run(ctx context.Context, file string, keep time.Duration) (e
 	}
 	for range maxBackupAttempts {
 		b.Bytes, err = backup.WriteFile(file, b.origin, func(out io.Writer) (bool, error) {
-			err := b.write(ctx, out)
+			// Root creates the archive, but reads the state only with the rights of its owner.
+			err := dirowner.As(b.cfg.Dir, func() error { return b.write(ctx, out) })
 			if err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return false, err
 			}
@@ -161,11 +162,15 @@ func describeOrigin(dir string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	cas, _ := pki.ReadDirectory(filepath.Join(dir, "tls")) // a damaged copy of the CA must not prevent a backup
-	if len(cas) == 0 {
-		return "host " + host, nil
-	}
-	return fmt.Sprintf("host %s, CA sha256:%s", host, cas[len(cas)-1].Fingerprint()), nil
+	origin := "host " + host
+	err = dirowner.As(dir, func() error {
+		cas, _ := pki.ReadDirectory(filepath.Join(dir, "tls")) // a damaged copy of the CA must not prevent a backup
+		if len(cas) > 0 {
+			origin += ", CA sha256:" + cas[len(cas)-1].Fingerprint()
+		}
+		return nil
+	})
+	return origin, err
 }
 
 // maxBackupAttempts limits how often a backup starts over. Removing an image or a package deletes its
@@ -177,10 +182,12 @@ var errRemovedMeanwhile = errors.New("images or packages kept being removed whil
 // sawRemoval reports whether an image or package has been removed since the backup took its snapshot
 // of the database. It reports false if the database cannot be read.
 func (b *backupJob) sawRemoval(ctx context.Context) (removed bool) {
-	err := db.WithExport(ctx, b.cfg.storeURL(), func(e *db.Export) error {
-		used, err := usedBlobs(e)
-		removed = slices.ContainsFunc(b.used, func(digest string) bool { return used[digest] == "" })
-		return err
+	err := dirowner.As(b.cfg.Dir, func() error {
+		return db.WithExport(ctx, b.cfg.storeURL(), func(e *db.Export) error {
+			used, err := usedBlobs(e)
+			removed = slices.ContainsFunc(b.used, func(digest string) bool { return used[digest] == "" })
+			return err
+		})
 	})
 	if err != nil {
 		return false
@@ -297,7 +304,7 @@ func (b *backupJob) findMissingAuditArchives(e *db.Export) error {
 
 // writeState writes the master key, the other files of the state directory, and the database.
 func (b *backupJob) writeState(w *backup.Writer, e *db.Export) error {
-	masters, err := keys.ReadMasterKeys(b.cfg.keyFile())
+	masters, err := b.cfg.readMasterKeys()
 	if err != nil {
 		return fmt.Errorf("cannot read the master key: %w; use the same --dir and --master-key-file as the musterd service", err)
 	}
@@ -305,7 +312,6 @@ func (b *backupJob) writeState(w *backup.Writer, e *db.Export) error {
 		return err
 	}
 	for _, name := range backedUpFiles {
-		// The owner of the state directory must not get one of root's files through a link and a restore.
 		content, err := regularfile.Read(filepath.Join(b.cfg.Dir, name))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"muster.internal/internal/control/db"
@@ -15,6 +16,7 @@ import (
 	"muster.internal/internal/control/selfhost"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/sys/dirowner"
 )
 
 // tlsDir returns the directory with the server certificate and a copy of the CA certificate. The CA itself
@@ -30,6 +32,28 @@ func (c Config) keyFile() string {
 		return c.MasterKeyFile
 	}
 	return filepath.Join(c.Dir, MasterKeyName)
+}
+
+// withFile calls f, which uses the given file, from within dirowner.As. Root keeps its own rights for a file outside the
+// state directory, such as the source of a systemd credential.
+func (c Config) withFile(path string, f func() error) error {
+	dir, dirErr := filepath.Abs(c.Dir)
+	file, fileErr := filepath.Abs(path)
+	if err := errors.Join(dirErr, fileErr); err != nil {
+		return err
+	}
+	if strings.HasPrefix(file, dir+"/") {
+		return f()
+	}
+	return dirowner.AsRoot(f)
+}
+
+func (c Config) readMasterKeys() (masters [][]byte, err error) {
+	err = c.withFile(c.keyFile(), func() (err error) {
+		masters, err = keys.ReadMasterKeys(c.keyFile())
+		return err
+	})
+	return masters, err
 }
 
 // expectsMasterKey reports whether the state directory has been used with a database before. That database
@@ -56,7 +80,7 @@ func openStore(ctx context.Context, cfg Config, o store.Options) (*store.Store, 
 		if !databaseHasKey && cfg.expectsMasterKey() {
 			return nil, keys.ErrUnusedDatabase(cfg.tlsDir())
 		}
-		masters, err := keys.ReadMasterKeys(path)
+		masters, err := cfg.readMasterKeys()
 		if !errors.Is(err, fs.ErrNotExist) {
 			return masters, err
 		}
@@ -86,10 +110,11 @@ func openStore(ctx context.Context, cfg Config, o store.Options) (*store.Store, 
 // every stored value with it. It works while replicas run, and resumes an interrupted rotation.
 func RotateMasterKey(ctx context.Context, cfg Config) (done store.Reencrypted, err error) {
 	path := cfg.keyFile()
-	if err := syncFile(path); err != nil { // the new key must not be lost in a power failure
-		return done, err
-	}
 	err = withDatabase(ctx, cfg, func(f *Features) error {
+		// The new key must not be lost in a power failure.
+		if err := cfg.withFile(path, func() error { return syncFile(path) }); err != nil {
+			return err
+		}
 		unfinished, err := f.Core.ProposeMasterKey(ctx, time.Now(), Local)
 		if errors.Is(err, store.ErrNoNewMasterKey) {
 			return fmt.Errorf("%w in %s, and no rotation is unfinished; to start one, add a key with: openssl rand -hex 32 >>%[2]s", err, path)

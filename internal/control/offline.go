@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"time"
 
 	"muster.internal/api"
@@ -17,6 +16,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/keys"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/sys/dirowner"
 )
 
 // Local is the caller recorded for offline commands, which the host's owner runs
@@ -26,7 +26,7 @@ var Local = api.Caller{Operator: "local:owner", Role: api.Admin}
 // ReadCA returns the PEM-encoded CA certificate and its hex SHA-256 fingerprint from
 // the state directory dir.
 func ReadCA(dir string) (certificate []byte, fingerprint string, err error) {
-	b, err := os.ReadFile(filepath.Join(dir, "tls", "ca.pem"))
+	b, err := readInside(dir, "tls/ca.pem")
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, "", fmt.Errorf("no CA in %s: musterd creates it on first start", dir)
 	}
@@ -39,6 +39,16 @@ func ReadCA(dir string) (certificate []byte, fingerprint string, err error) {
 	}
 	sum := sha256.Sum256(block.Bytes)
 	return b, hex.EncodeToString(sum[:]), nil
+}
+
+// readInside reads a file in dir, and follows no link that leads out of dir, which root must not trust.
+func readInside(dir, name string) ([]byte, error) {
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return nil, err
+	}
+	defer root.Close()
+	return root.ReadFile(name)
 }
 
 // ResetPassword sets and returns a new random password for an operator, directly in the
@@ -76,15 +86,18 @@ func AdoptMasterKey(ctx context.Context, cfg Config) (newCA bool, err error) {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return false, err
 	}
-	if cfg.MasterKeyFile == "" {
-		err := keepOwner(cfg.Dir, func() error { return keys.CreateMasterKey(cfg.keyFile()) })
-		if err != nil {
-			return false, err
+	err = dirowner.As(cfg.Dir, func() (err error) {
+		if cfg.MasterKeyFile == "" {
+			if err := keys.CreateMasterKey(cfg.keyFile()); err != nil {
+				return err
+			}
 		}
-	}
-	load := func(bool) ([][]byte, error) { return keys.ReadMasterKeys(cfg.keyFile()) }
-	return store.AdoptMasterKey(ctx, store.Options{URL: cfg.storeURL(), LoadMasterKeys: load, KeepSchema: true}, time.Now(), Local,
-		func(version int64) (store.Authority, error) { return keys.NewStoredCA(version, time.Now()) })
+		load := func(bool) ([][]byte, error) { return cfg.readMasterKeys() }
+		newCA, err = store.AdoptMasterKey(ctx, store.Options{URL: cfg.storeURL(), LoadMasterKeys: load, KeepSchema: true}, time.Now(), Local,
+			func(version int64) (store.Authority, error) { return keys.NewStoredCA(version, time.Now()) })
+		return err
+	})
+	return newCA, err
 }
 
 // checkDatabaseExists returns an error if the configured SQLite file does not exist, or cannot be used.
@@ -113,7 +126,7 @@ func withAnyDatabase(ctx context.Context, cfg Config, f func(*Features) error) e
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return err
 	}
-	return keepOwner(cfg.Dir, func() error {
+	return dirowner.As(cfg.Dir, func() error {
 		s, err := openStore(ctx, cfg, store.Options{KeepSchema: true})
 		if err != nil {
 			return err

@@ -21,6 +21,7 @@ import (
 	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/sys/atomicfile"
+	"muster.internal/internal/sys/dirowner"
 )
 
 // restoreMarker is a file that is in the state directory from the start of a restore to its
@@ -47,10 +48,11 @@ func Restore(ctx context.Context, cfg Config, file string, identities []age.Iden
 	}
 	defer f.Close()
 	r := &restoreJob{cfg: cfg, files: map[string][]byte{}}
-	if err := r.check(ctx, f, identities); err != nil {
+	err = dirowner.As(cfg.Dir, func() error { return r.check(ctx, f, identities) })
+	if err != nil {
 		return r.BackupSummary, fmt.Errorf("cannot restore %s: %w; nothing was written", file, err)
 	}
-	err = keepOwner(cfg.Dir, func() error { return r.write(ctx) })
+	err = dirowner.As(cfg.Dir, func() error { return r.write(ctx) })
 	if err != nil {
 		return r.BackupSummary, fmt.Errorf("cannot restore %s: %w; empty %s and the database before you try again", file, err, cfg.Dir)
 	}
@@ -146,7 +148,7 @@ func (r *restoreJob) checkMasterKey() error {
 	if r.files[path] == nil {
 		return fmt.Errorf("%w: it has no master key", backup.ErrDamaged)
 	}
-	existing, err := keys.ReadMasterKeys(path)
+	existing, err := r.cfg.readMasterKeys()
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -188,7 +190,8 @@ func (r *restoreJob) write(ctx context.Context) error {
 		r.Warnings = append(r.Warnings, fmt.Sprintf("the table %.64q is not muster's and was not restored", table))
 	}
 	for path, content := range r.files {
-		if err := atomicfile.Replace(path, content, 0o600); err != nil {
+		err := r.cfg.withFile(path, func() error { return atomicfile.Replace(path, content, 0o600) })
+		if err != nil {
 			return err
 		}
 	}

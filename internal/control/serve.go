@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/control/console"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/task"
+	"muster.internal/internal/sys/dirowner"
 	"muster.internal/internal/sys/safego"
 )
 
@@ -185,6 +186,9 @@ func shutDown(ctx context.Context, s *http.Server) {
 // If the database loses committed changes, as after a failover to a lagging standby, Run closes the
 // control plane and opens it again. That drops every cache and starts recovery mode.
 func Run(ctx context.Context, cfg Config) error {
+	if err := dirowner.Check(cfg.Dir); err != nil {
+		return err
+	}
 	for {
 		if err := runOnce(ctx, cfg); err != errWentBack {
 			return err

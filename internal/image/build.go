@@ -19,6 +19,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"muster.internal/api"
+	"muster.internal/internal/sys/dirowner"
 )
 
 // Options describe the Linux image to build. The zero value builds an image for
@@ -76,7 +77,7 @@ func Build(ctx context.Context, o Options) (string, error) {
 	if err := o.checkSources(ctx, logf); err != nil {
 		return "", err
 	}
-	if err := os.MkdirAll(o.Cache, 0o755); err != nil {
+	if err := dirowner.MkdirAll(o.Cache, 0o755); err != nil {
 		return "", err
 	}
 	unlock, err := lockCache(ctx, o.Cache, logf)
@@ -281,7 +282,7 @@ func packageSummary(all []*variantInputs) string {
 
 // writeImage writes the variants' files and the manifest to o.Out, and deletes the blobs of any previous image there.
 func (o *Options) writeImage(all []*variantInputs, logf func(string, ...any)) error {
-	if err := os.MkdirAll(o.Out, 0o755); err != nil {
+	if err := dirowner.MkdirAll(o.Out, 0o755); err != nil {
 		return err
 	}
 	// Remove the manifest first, so that the directory is not a valid image until the

@@ -12,6 +12,8 @@ import (
 	"strings"
 
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/sys/atomicfile"
+	"muster.internal/internal/sys/dirowner"
 )
 
 // loadersRelease is the first Debian release whose ipxe package has arm64 loaders (Debian 12's has none).
@@ -50,7 +52,7 @@ func FetchLoaders(ctx context.Context, o LoaderOptions) ([]string, error) {
 		return nil, err
 	}
 	cache = filepath.Join(cache, "loaders") // a separate directory, because the package lists differ from those of image builds
-	if err := os.MkdirAll(cache, 0o755); err != nil {
+	if err := dirowner.MkdirAll(cache, 0o755); err != nil {
 		return nil, err
 	}
 	unlock, err := lockCache(ctx, cache, logf)
@@ -93,12 +95,7 @@ func installLoader(from, dir, name string) error {
 	if err != nil {
 		return err
 	}
-	tmp := filepath.Join(dir, "."+name+".new")
-	// The booter reads the file as an unprivileged user, whatever the umask is here.
-	if err := errors.Join(os.WriteFile(tmp, b, 0o644), os.Chmod(tmp, 0o644)); err != nil {
-		return err
-	}
-	return os.Rename(tmp, filepath.Join(dir, name))
+	return atomicfile.Replace(filepath.Join(dir, name), b, 0o644) // the booter reads the file as an unprivileged user
 }
 
 // fetchIPXE returns the verified ipxe package, downloading it if it is not cached.

@@ -6,6 +6,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"muster.internal/internal/sys/dirowner"
 )
 
 // SignedLoaders holds the paths of Debian's signed UEFI loaders for one architecture.
@@ -36,7 +38,7 @@ func FetchSignedLoaders(ctx context.Context, cache string, from Mirrors, arch st
 		return SignedLoaders{}, err
 	}
 	cache = filepath.Join(cache, "signed-loaders") // a separate directory with its own lock, because Build holds the cache's lock
-	if err := os.MkdirAll(cache, 0o755); err != nil {
+	if err := dirowner.MkdirAll(cache, 0o755); err != nil {
 		return SignedLoaders{}, err
 	}
 	unlock, err := lockCache(ctx, cache, logf)

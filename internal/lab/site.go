@@ -22,6 +22,7 @@ import (
 	"muster.internal/internal/credential"
 	"muster.internal/internal/image"
 	"muster.internal/internal/statedir"
+	"muster.internal/internal/sys/dirowner"
 )
 
 // A Site is a complete muster installation on the lab's network segment: musterd and
@@ -73,7 +74,7 @@ func NewSite(ctx context.Context, c SiteConfig) (_ *Site, err error) {
 	if c.Progress == nil {
 		c.Progress = io.Discard
 	}
-	if err := os.MkdirAll(c.Dir, 0o755); err != nil {
+	if err := dirowner.MkdirAll(c.Dir, 0o755); err != nil {
 		return nil, err
 	}
 	s := &Site{Dir: c.Dir, Programs: c.Programs, CA: filepath.Join(c.Dir, "ca.pem"), watch: c.Watch}

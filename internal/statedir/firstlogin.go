@@ -3,8 +3,9 @@ package statedir
 import (
 	"encoding/json"
 	"fmt"
-	"os"
 	"path/filepath"
+
+	"muster.internal/internal/sys/regularfile"
 )
 
 // FirstOperator is the name of the administrator created on first start.
@@ -30,7 +31,7 @@ type FirstLogin struct {
 // file was not yet created or has been deleted.
 func ReadFirstLogin(dir string) (l FirstLogin, err error) {
 	file := FirstLoginFile(dir)
-	b, err := os.ReadFile(file)
+	b, err := regularfile.Read(file) // root reads it, and the directory belongs to musterd's user
 	if err != nil {
 		return l, err
 	}

@@ -1,8 +1,11 @@
 package statedir
 
 import (
+	"errors"
 	"os"
 	"testing"
+
+	"muster.internal/internal/sys/regularfile"
 )
 
 func TestServiceAccountDefaultsToPackagedDirectory(t *testing.T) {
@@ -17,5 +20,15 @@ func TestServiceAccountDefaultsToPackagedDirectory(t *testing.T) {
 		if got := defaultDir(packaged, uid); (got == packaged) != want {
 			t.Errorf("user %d: got %s", uid, got)
 		}
+	}
+}
+
+func TestFirstLoginIsNotReadThroughALink(t *testing.T) {
+	dir, other := t.TempDir(), FirstLoginFile(t.TempDir())
+	if err := errors.Join(os.WriteFile(other, []byte(`{"password":"secret"}`), 0o600), os.Symlink(other, FirstLoginFile(dir))); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := ReadFirstLogin(dir); !errors.Is(err, regularfile.ErrNotRegular) {
+		t.Errorf("got %+v and the error %v, want %v", got, err, regularfile.ErrNotRegular)
 	}
 }

@@ -15,6 +15,7 @@ import (
 
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/sys/dirowner"
 )
 
 // runDev runs the simulated fleet of "muster dev" until it is interrupted.
@@ -37,7 +38,7 @@ func runDev(a *cmdutil.App, c *cobra.Command, o devOptions, verbose bool) error 
 	}
 
 	// Send the log to a file, and the fleet's events to the screen.
-	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
+	if err := dirowner.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return err
 	}
 	logFile, err := os.OpenFile(filepath.Join(cfg.Dir, "muster.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)

@@ -22,6 +22,7 @@ import (
 	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/proto/textfile"
 	"muster.internal/internal/sys/atomicfile"
+	"muster.internal/internal/sys/dirowner"
 )
 
 func (s *setup) fetchLoaders(ctx context.Context) error {
@@ -31,6 +32,9 @@ func (s *setup) fetchLoaders(ctx context.Context) error {
 // copyLoaders copies the boot loaders from the directory of --loaders to loadersDir. The booter may be
 // unable to read the originals, because its systemd unit hides /root and /tmp.
 func (s *setup) copyLoaders(context.Context) error {
+	if err := dirowner.Check(s.app.Abs(s.opts.loaders)); err != nil { // anyone on the boot network can download the copies
+		return err
+	}
 	if err := errors.Join(os.MkdirAll(loadersDir, 0o755), os.Chmod(loadersDir, 0o755)); err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"syscall"
 
 	"muster.internal/internal/sys/atomicfile"
+	"muster.internal/internal/sys/dirowner"
 	"muster.internal/internal/sys/regularfile"
 )
 
@@ -51,7 +52,7 @@ func RecordMount(stateDir, dir string) error {
 		return nil
 	}
 	text := strings.Join(append(known, mount), "\n") + "\n"
-	return atomicfile.Replace(filepath.Join(stateDir, mountsFile), []byte(text), 0o644)
+	return dirowner.As(stateDir, func() error { return atomicfile.Replace(filepath.Join(stateDir, mountsFile), []byte(text), 0o644) })
 }
 
 // readMounts follows no link, because root runs backups and the state directory belongs to another user.

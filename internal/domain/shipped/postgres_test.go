@@ -84,7 +84,8 @@ func TestPostgresIsUnhealthyWithoutItsDisk(t *testing.T) {
 	} {
 		n := newStubbedNode(t, "timeout", "flock", "sh", "touch", "sleep")
 		n.stub("bash", "")
-		n.stub("sync", c.sync)
+		n.stub("sync", `[ "$AS" = --reuid=postgres ] || exit 1; `+c.sync)
+		n.stub("setpriv", `export AS="$1"; shift 3; exec "$@"`)
 		if err := os.Mkdir(n.dir+"/pg_wal", 0o700); err != nil {
 			t.Fatal(err)
 		}

@@ -23,7 +23,9 @@ import (
 
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/toolout"
+	"muster.internal/internal/host/safepath"
 	"muster.internal/internal/sys/atomicfile"
+	"muster.internal/internal/sys/dirowner"
 )
 
 const (
@@ -32,9 +34,8 @@ const (
 	// unfinishedBytes are added to the size of a Ceph RBD image until it is filled, so that any node can
 	// tell from the size that the image's creation was interrupted. A temporary name cannot serve that
 	// purpose, because qemu-img cannot rename images.
-	unfinishedBytes  = 7 * 512
-	convertTimeout   = time.Hour
-	maxSeedFileBytes = 1 << 20
+	unfinishedBytes = 7 * 512
+	convertTimeout  = time.Hour
 )
 
 // makeCopyDirectory creates the directory for one copy of v's disks, and the guest's directory above it.
@@ -49,7 +50,7 @@ func makeCopyDirectory(v *resource.VM, directory string) error {
 			return err
 		}
 	}
-	return nil
+	return dirowner.Check(directory) // the agent and qemu-img write the disks by their paths
 }
 
 // linkCurrent points the guest's symbolic link currentLink at the disks in r.Disks. It instead removes
@@ -331,7 +332,7 @@ func buildSeed(v *resource.VM) ([]byte, error) {
 			continue
 		}
 		var err error
-		if files[name], err = readSmallFile(path); err != nil {
+		if files[name], err = safepath.ReadFile(path); err != nil {
 			return nil, fmt.Errorf("cannot read the guest's %s: %w", name, err)
 		}
 	}
@@ -350,17 +351,6 @@ func buildSeed(v *resource.VM) ([]byte, error) {
 	return seed.Bytes(), err
 }
 
-func readSmallFile(path string) ([]byte, error) {
-	info, err := os.Stat(path)
-	if err != nil {
-		return nil, err
-	}
-	if !info.Mode().IsRegular() || info.Size() > maxSeedFileBytes {
-		return nil, fmt.Errorf("%s must be a regular file of at most 1 MiB", path)
-	}
-	return os.ReadFile(path)
-}
-
 // writeSeed saves a guest's cloud-init volume in directory, or deletes the file if seed is nil.
 func writeSeed(directory string, seed []byte) error {
 	if seed == nil {
@@ -376,7 +366,7 @@ const cephUsage = 2
 
 // readKeyring returns the only user of a Ceph keyring, without "client.", and its key.
 func readKeyring(path string) (user string, key []byte, err error) {
-	text, err := readSmallFile(path)
+	text, err := safepath.ReadFile(path)
 	if err != nil {
 		return "", nil, fmt.Errorf("cannot read the Ceph keyring: %w", err)
 	}

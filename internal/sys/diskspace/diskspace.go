@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"sync"
 )
@@ -41,8 +42,11 @@ func (u Usage) IsKnown() bool { return u.Size != unlimited }
 func (u Usage) IsFull() bool { return u.Free < fullBelow }
 
 // Measure returns the usage of the file system that holds dir, or that would hold it if it existed.
-func Measure(dir string) (Usage, error) {
-	u, err := measure(dir)
+func Measure(dir string) (Usage, error) { return measureThrough(dir, nil) }
+
+// measureThrough is like Measure, but asks an open file in dir if it is given one, which needs no access to dir.
+func measureThrough(dir string, file *os.File) (Usage, error) {
+	u, err := measure(dir, file)
 	if err != nil {
 		return u, err
 	}
@@ -56,16 +60,16 @@ func Measure(dir string) (Usage, error) {
 // Such a file system never counts as full, so only its own errors stop a write.
 const unlimited = 1 << 60
 
-// measure is like Measure, but leaves the size 0 for a file system that reports none.
-func measure(dir string) (Usage, error) {
+// measure is like measureThrough, but leaves the size 0 for a file system that reports none.
+func measure(dir string, file *os.File) (Usage, error) {
 	if u, found := findSimulated(dir); found {
 		return u, nil
 	}
-	size, free, err := statfs(dir)
+	size, free, err := statfs(dir, file)
 	// If dir does not exist, measure the nearest parent directory that does.
 	for at := dir; errors.Is(err, fs.ErrNotExist) && at != filepath.Dir(at); {
 		at = filepath.Dir(at)
-		size, free, err = statfs(at)
+		size, free, err = statfs(at, nil)
 	}
 	if err != nil {
 		return Usage{}, fmt.Errorf("cannot read the free space of %s: %w", dir, err)
@@ -96,7 +100,8 @@ var promised = struct {
 // too.
 type Claim struct {
 	dir  string
-	left int64 // bytes that are set aside and not yet written
+	file *os.File // see measureThrough; may be nil
+	left int64    // bytes that are set aside and not yet written
 }
 
 // NewClaim sets the given number of bytes aside for a file in dir. If several files do not fit
@@ -121,7 +126,7 @@ func (c *Claim) use(n int64) error { return c.update(max(n, c.left), max(c.left-
 func (c *Claim) update(neededBytes, bytesLeft int64) error {
 	promised.Lock()
 	defer promised.Unlock()
-	u, err := Measure(c.dir)
+	u, err := measureThrough(c.dir, c.file)
 	if err != nil {
 		return err
 	}
@@ -170,7 +175,7 @@ func (r claimReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Writer returns a writer to a file of unknown size in dir, which calls Check before each write.
+// Writer returns a writer to a file of unknown size in dir, which makes the check of Check before each write.
 func Writer(dir string, file io.Writer) io.Writer { return checkedWriter{dir, file} }
 
 type checkedWriter struct {
@@ -179,7 +184,8 @@ type checkedWriter struct {
 }
 
 func (w checkedWriter) Write(p []byte) (int, error) {
-	if err := Check(w.dir, int64(len(p))); err != nil {
+	file, _ := w.file.(*os.File) // a backup writes its archive as a user who may be unable to reach dir
+	if err := (&Claim{dir: w.dir, file: file}).use(int64(len(p))); err != nil {
 		return 0, err
 	}
 	return w.file.Write(p)

@@ -6,9 +6,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func statfs(dir string) (size, free int64, err error) {
+func statfs(dir string, file *os.File) (size, free int64, err error) {
 	var st unix.Statfs_t
-	err = unix.Statfs(dir, &st)
+	if file != nil {
+		err = unix.Fstatfs(int(file.Fd()), &st)
+	} else {
+		err = unix.Statfs(dir, &st)
+	}
 	return int64(st.Blocks) * int64(st.Bsize), int64(st.Bavail) * int64(st.Bsize), err
 }
 

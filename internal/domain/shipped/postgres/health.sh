@@ -8,8 +8,9 @@ bash /etc/patroni/firewall client /etc/patroni/etcd
 
 # On a frozen or hanging file system Patroni still answers as ready, while every commit waits. A write there
 # cannot be killed, so it runs under a lock that keeps later probes from piling up, and has none of our output.
+# It does not run as root, because the account postgres could put a link there.
 write='[ ! -d "$0/pg_wal" ] || { touch -c "$0" "$0/pg_wal" && sync "$0" "$0/pg_wal"; }'
-if ! timeout 7 flock /run/muster-postgres-health.lock sh -c "$write" "$1" >/dev/null 2>&1; then
+if ! timeout 7 flock /run/muster-postgres-health.lock setpriv --reuid=postgres --regid=postgres --clear-groups sh -c "$write" "$1" >/dev/null 2>&1; then
 	echo "a write to $1 failed or took over 7 seconds; repair or thaw its file system, or switch the node off so that the others go on without it"
 	exit 1
 fi

@@ -4,25 +4,20 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
-	"io"
-	"os"
 	"strings"
 
 	"github.com/distribution/reference"
 	"github.com/moby/moby/api/pkg/authconfig"
 	"github.com/moby/moby/api/types/registry"
-	"golang.org/x/sys/unix"
 
 	"muster.internal/api/resource"
+	"muster.internal/internal/host/safepath"
 	"muster.internal/internal/proto/textfile"
 )
 
 // savedLogins lists the files in which docker login and podman login save root's
 // credentials (containers-auth.json(5)). Credential helpers are not supported.
 var savedLogins = []string{"/root/.docker/config.json", "/run/containers/0/auth.json", "/root/.config/containers/auth.json"}
-
-// maxLoginBytes bounds a password file or a file of saved logins.
-const maxLoginBytes = 1 << 20
 
 // registryAuth returns the encoded login for pulling r's image. It uses the login that r declares,
 // or else the first login for the image's registry that is saved in one of the given files.
@@ -34,7 +29,7 @@ func registryAuth(r *resource.Container, files []string) (string, error) {
 	}
 	host := reference.Domain(image)
 	if l := r.Registry; l != nil {
-		password, err := textfile.From(readLoginFile(l.PasswordFile))
+		password, err := textfile.From(safepath.ReadFile(l.PasswordFile))
 		if err != nil {
 			return "", fmt.Errorf("cannot read the registry password: %w; declare it as a secret file before the container", err)
 		}
@@ -57,7 +52,7 @@ func findSavedLogin(file, host string) (user, password string, found bool) {
 	var saved struct {
 		Auths map[string]struct{ Auth string }
 	}
-	text, err := textfile.From(readLoginFile(file))
+	text, err := textfile.From(safepath.ReadFile(file))
 	if err != nil {
 		return "", "", false
 	}
@@ -76,21 +71,4 @@ func findSavedLogin(file, host string) (user, password string, found bool) {
 		}
 	}
 	return user, password, found
-}
-
-// readLoginFile reads a small regular file. Reading a pipe or a device could block or never end.
-func readLoginFile(name string) ([]byte, error) {
-	f, err := os.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK|unix.O_NOCTTY, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	info, err := f.Stat()
-	if err != nil {
-		return nil, err
-	}
-	if !info.Mode().IsRegular() || info.Size() > maxLoginBytes {
-		return nil, fmt.Errorf("%s is not a regular file of at most 1 MiB", name)
-	}
-	return io.ReadAll(io.LimitReader(f, maxLoginBytes))
 }

@@ -1,0 +1,66 @@
+package dirowner
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+const stranger = 4321
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// newDir returns a directory that every account can reach.
+func newDir(t *testing.T, owner, group int, mode fs.FileMode) string {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	dir := t.TempDir()
+	check(t, errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Chown(dir, owner, group), os.Chmod(dir, mode)))
+	return dir
+}
+
+func TestCheck(t *testing.T) {
+	t.Setenv("SUDO_UID", "1234")
+	t.Setenv("SUDO_GID", "1234")
+	own, foreign, sticky := newDir(t, 0, 0, 0o755), newDir(t, stranger, 0, 0o755), newDir(t, 0, 0, 0o777|fs.ModeSticky)
+	check(t, errors.Join(os.Symlink(foreign, own+"/link"), os.Symlink(own, sticky+"/planted"), os.Lchown(sticky+"/planted", stranger, 0)))
+	for name, c := range map[string]struct{ dir, want string }{
+		"root's":                  {own + "/new", ""},
+		"of the user of sudo":     {newDir(t, 1234, 1234, 0o775), ""},
+		"below a sticky one":      {sticky + "/new", ""},
+		"a sticky one":            {sticky, "other accounts can write"},
+		"of another group":        {newDir(t, 0, stranger, 0o775), "other accounts can write"},
+		"below a writable one":    {newDir(t, 0, 0, 0o777) + "/new", "other accounts can write"},
+		"below another's":         {foreign + "/new", "belongs to user 4321"},
+		"a link to another's":     {own + "/link", "belongs to user 4321"},
+		"another's link to one's": {sticky + "/planted", "belongs to user 4321"},
+	} {
+		err := MkdirAll(c.dir, 0o755)
+		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s: got the error %v, want %q", name, err, c.want)
+		}
+	}
+}
+
+func TestOwnerReachesNoFileOfRoot(t *testing.T) {
+	private, dir := newDir(t, 0, 0, 0o755)+"/private", newDir(t, stranger, 0, 0o700)
+	check(t, errors.Join(os.WriteFile(private, nil, 0o640), os.Symlink(private, dir+"/link")))
+	read := func() error { _, err := os.ReadFile(dir + "/link"); return err }
+	err := As(dir, func() error {
+		check(t, AsRoot(read))
+		return read()
+	})
+	if !errors.Is(err, fs.ErrPermission) {
+		t.Errorf("reading root's file through a link returned %v, want %v", err, fs.ErrPermission)
+	}
+	check(t, read())
+}
