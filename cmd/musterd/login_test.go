@@ -74,3 +74,19 @@ func TestKnownDevicesLogInBesideGuessers(t *testing.T) {
 	testbed.WaitFor(t, "the line is full", func() bool { return guesses.Load() >= 30 })
 	logIn()
 }
+
+func TestPastedKeyStaysOutOfTheLog(t *testing.T) {
+	t.Parallel()
+	d := newDaemon(t, newKeyPair(t, tomorrow(), "127.0.0.1"))
+	d.start(t)
+	admin := d.admin(t)
+	key, err := admin.CreateKey(t.Context(), api.CreateKeyRequest{Scope: api.ScopeFull})
+	check(t, err)
+	if err := admin.RemoveBooter(t.Context(), key.Secret); !api.IsCode(err, api.CodeNotFound) {
+		t.Fatalf("removing a booter that is named like a key returned %v, want %s", err, api.CodeNotFound)
+	}
+	d.waitForLog(t, "method=DELETE")
+	if secret := strings.TrimPrefix(key.Secret, api.KeyPrefix+key.ID); strings.Contains(d.log.String(), secret) {
+		t.Error("the log has the key")
+	}
+}

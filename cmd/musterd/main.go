@@ -25,6 +25,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/sso"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/statedir"
@@ -129,7 +130,8 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 			if verbose {
 				level = slog.LevelDebug
 			}
-			cfg.Log = slog.New(logrepeat.NewHandler(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level})))
+			options := &slog.HandlerOptions{Level: level, ReplaceAttr: httpapi.HideSecretsInLog}
+			cfg.Log = slog.New(logrepeat.NewHandler(slog.NewTextHandler(stderr, options)))
 			return control.Run(ctx, cfg)
 		}),
 	}

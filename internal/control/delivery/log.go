@@ -102,12 +102,16 @@ func checkLogStreamLimits(t *store.Tx, n api.Node) error {
 	if _, err := t.Get(countLogStreamsQuery, []any{n.ID}, &all, &ofNode); err != nil {
 		return err
 	}
-	if ofNode < MaxLogStreamsPerNode && all < api.MaxLogStreams {
+	nodeLimit, totalLimit := MaxLogStreamsPerNode, api.MaxLogStreams
+	if t.Caller.Role == api.Admin { // one more is kept for admins
+		nodeLimit, totalLimit = nodeLimit+1, totalLimit+1
+	}
+	if ofNode < nodeLimit && all < totalLimit {
 		return nil
 	}
 	p := api.Problemf(api.CodeTooMany, "cannot open a log or console on node %s: "+
 		"too many log streams are open (%d of %d for the node, %d of %d in total); close one and retry",
-		n.Title(), ofNode, MaxLogStreamsPerNode, all, api.MaxLogStreams)
+		n.Title(), ofNode, nodeLimit, all, totalLimit)
 	p.RetryAfter = 5
 	return p
 }

@@ -31,6 +31,12 @@ func (r *route) isForNodes() bool {
 	return slices.ContainsFunc(r.Actions, func(a api.Action) bool { return slices.Contains(own, a) })
 }
 
+// hasMessage reports whether r has a body that Admit or AdmitBooter bounds.
+func (r *route) hasMessage() bool {
+	_, hasBody := r.input.FieldByName("Body")
+	return hasBody && (r.isForNodes() || r.isForBooters())
+}
+
 // admitMessage passes the body of a node's request to Admit. message points to the decoded body.
 func (a *API) admitMessage(ctx context.Context, message any) error {
 	switch m := message.(type) {

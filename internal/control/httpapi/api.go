@@ -113,54 +113,44 @@ type Options struct {
 
 // An API is the HTTP handler. Create it with New.
 type API struct {
-	svc            Service
-	deduplicator   Deduplicator
-	caDigest       func() string
-	addresses      func() string
-	gate           RecoveryGate
-	confine        ConfineFunc
-	log            *slog.Logger
-	mux            *http.ServeMux
-	huma           huma.API
-	routes         map[string]*route // by pattern
-	metrics        http.Handler
-	onRequest      func(RequestStats)
-	onRefusal      func(Refusal)
-	onMissedTurn   func(nodeID string)
-	spec           func() []byte // returns the OpenAPI document
-	admission      admission
-	keepalivePace  keepalivePace
-	hugeBodies     chan struct{}      // semaphore for huge operator bodies
-	streams        chan struct{}      // semaphore for event streams
-	polls          chan struct{}      // semaphore for long polls of operators and keys
-	anonymousPolls chan struct{}      // semaphore for anonymous long polls
-	nodePolls      chan struct{}      // semaphore for long polls of nodes
-	drain          context.Context    // canceled by Drain
-	stop           context.CancelFunc // cancels drain
+	svc           Service
+	deduplicator  Deduplicator
+	caDigest      func() string
+	addresses     func() string
+	gate          RecoveryGate
+	confine       ConfineFunc
+	log           *slog.Logger
+	mux           *http.ServeMux
+	huma          huma.API
+	routes        map[string]*route // by pattern
+	metrics       http.Handler
+	onRequest     func(RequestStats)
+	onRefusal     func(Refusal)
+	onMissedTurn  func(nodeID string)
+	spec          func() []byte // returns the OpenAPI document
+	admission     admission
+	keepalivePace keepalivePace
+	drain         context.Context    // canceled by Drain
+	stop          context.CancelFunc // cancels drain
 }
 
 // New returns an API that serves svc.
 func New(svc Service, o Options) *API {
 	a := &API{
-		svc:            svc,
-		deduplicator:   o.Deduplicator,
-		caDigest:       o.CADigest,
-		addresses:      o.Addresses,
-		gate:           o.Gate,
-		confine:        o.Confine,
-		log:            o.Log,
-		mux:            http.NewServeMux(),
-		routes:         map[string]*route{},
-		metrics:        o.Metrics,
-		onRequest:      o.OnRequest,
-		onRefusal:      o.OnRefusal,
-		onMissedTurn:   o.OnMissedTurn,
-		admission:      newAdmission(),
-		hugeBodies:     make(chan struct{}, ratelimit.MaxHugeOperatorBodies),
-		streams:        make(chan struct{}, ratelimit.MaxEventStreams),
-		polls:          make(chan struct{}, ratelimit.MaxLongPolls),
-		anonymousPolls: make(chan struct{}, ratelimit.MaxLongPolls),
-		nodePolls:      make(chan struct{}, ratelimit.MaxNodePolls),
+		svc:          svc,
+		deduplicator: o.Deduplicator,
+		caDigest:     o.CADigest,
+		addresses:    o.Addresses,
+		gate:         o.Gate,
+		confine:      o.Confine,
+		log:          o.Log,
+		mux:          http.NewServeMux(),
+		routes:       map[string]*route{},
+		metrics:      o.Metrics,
+		onRequest:    o.OnRequest,
+		onRefusal:    o.OnRefusal,
+		onMissedTurn: o.OnMissedTurn,
+		admission:    newAdmission(),
 	}
 	if a.log == nil {
 		a.log = slog.New(slog.DiscardHandler)
@@ -400,11 +390,25 @@ func noRouteProblem(r *http.Request) *api.Problem {
 // before the secret, which may be shown.
 var secretInPath = regexp.MustCompile(`((?:mus(?:op)?_[a-z2-7]{12}|musen[0-9]+)_)[A-Za-z0-9_-]+`)
 
+// hideSecrets removes the secrets that a caller has passed in place of a name from a text that quotes the request.
+func hideSecrets(text string) string { return secretInPath.ReplaceAllString(text, "${1}…") }
+
+// HideSecretsInLog is a ReplaceAttr function for the handler of musterd's log. Any error may quote a request.
+func HideSecretsInLog(_ []string, a slog.Attr) slog.Attr {
+	if kind := a.Value.Kind(); kind != slog.KindString && kind != slog.KindAny {
+		return a
+	}
+	if text := a.Value.String(); secretInPath.MatchString(text) {
+		return slog.String(a.Key, hideSecrets(text))
+	}
+	return a
+}
+
 // redactedPath returns a request's path for logs and messages. It truncates the path
 // and removes any secret that was passed in place of an ID.
 func redactedPath(r *http.Request) string {
 	const maxPathBytes = 256
-	return truncate(secretInPath.ReplaceAllString(r.URL.Path, "${1}…"), maxPathBytes)
+	return truncate(hideSecrets(r.URL.Path), maxPathBytes)
 }
 
 // truncate cuts s to at most maxBytes of valid UTF-8 and appends an ellipsis, if s is longer than that.

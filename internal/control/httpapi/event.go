@@ -31,7 +31,7 @@ func bindEvents(a *API, o *api.Operation) {
 }
 
 // handleEvents validates the query and streams events until the client disconnects.
-func (a *API) handleEvents(_ context.Context, s Session, in *eventsQuery) (func(huma.Context), error) {
+func (a *API) handleEvents(ctx context.Context, s Session, in *eventsQuery) (func(huma.Context), error) {
 	q := api.EventQuery{After: in.After, Last: in.Last, Subject: in.Subject, Kind: in.Kind}
 	if in.LastEventID != "" {
 		invalid := api.Invalid("Last-Event-ID", "is not an event ID")
@@ -43,14 +43,13 @@ func (a *API) handleEvents(_ context.Context, s Session, in *eventsQuery) (func(
 		}
 	}
 	// Take one of the limited slots for event streams. It is released when the stream ends.
-	select {
-	case a.streams <- struct{}{}:
-	default:
-		return nil, busyProblem("too many concurrent event streams (the limit is %d for each musterd replica)",
-			ratelimit.MaxEventStreams)
+	class := classOf(requestInfoOf(ctx).caller)
+	if !a.admission.streams.Take(class, 1) {
+		return nil, busyProblem("too many concurrent event streams (the limit is %d for %s, on each musterd replica)",
+			ratelimit.MaxEventStreams, class)
 	}
 	return func(ctx huma.Context) {
-		defer func() { <-a.streams }()
+		defer a.admission.streams.Return(class, 1)
 		a.streamEvents(ctx, s, q)
 	}, nil
 }

@@ -183,12 +183,17 @@ func TestOpenRequestsAreLimited(t *testing.T) {
 			if w := ask(t.Context(), c.other, c.otherBearer); w.Code != 200 {
 				t.Errorf("%s: %d %s", c.other, w.Code, w.Body)
 			}
+			held.Go(func() { ask(ctx, c.path, "admin") })
+			if c.bearer != "" { // an anonymous route ignores credentials
+				testbed.WaitFor(t, "an admin's request to be held", func() bool { return f.waiting.Load() > int64(c.bound) })
+			}
 			end()
 			held.Wait()
+			f.waiting.Store(0)
 			ctx, end = context.WithCancel(t.Context())
 			defer end()
 			held.Go(func() { ask(ctx, c.path, c.bearer) })
-			testbed.WaitFor(t, "another request to be held", func() bool { return f.waiting.Load() > int64(c.bound) })
+			testbed.WaitFor(t, "another request to be held", func() bool { return f.waiting.Load() > 0 })
 		})
 	}
 }

@@ -32,8 +32,10 @@ func (r *route) isMetered() bool {
 type admission struct {
 	largeBodies, hugeBodies, hugeResponses, limitedStreams *ratelimit.Budget
 
-	anonymousDecodes, largeDecodes, hugeDecodes *ratelimit.Queue
-	nodes, expensive, documentReads             *ratelimit.Queue
+	streams, polls, nodePolls *ratelimit.Budget // by classOf
+
+	anonymousDecodes, largeDecodes, hugeDecodes     *ratelimit.Queue
+	nodes, expensive, documentReads, operatorBodies *ratelimit.Queue
 
 	fleet *ratelimit.Queue // for small requests from nodes; from Options.FleetQueue; may be nil
 
@@ -46,12 +48,16 @@ func newAdmission() admission {
 		hugeBodies:       ratelimit.NewBudget(ratelimit.HugeBodyBudget, ratelimit.HugeBodyShare),
 		hugeResponses:    ratelimit.NewBudget(ratelimit.HugeResponses, 1),
 		limitedStreams:   ratelimit.NewBudget(ratelimit.LimitedStreams, ratelimit.LimitedStreamShare),
+		streams:          ratelimit.NewBudget(math.MaxInt, ratelimit.MaxEventStreams),
+		polls:            ratelimit.NewBudget(math.MaxInt, ratelimit.MaxLongPolls),
+		nodePolls:        ratelimit.NewBudget(math.MaxInt, ratelimit.MaxNodePolls),
 		anonymousDecodes: ratelimit.NewQueue(ratelimit.AnonymousDecodeSlots, 1),
 		largeDecodes:     ratelimit.NewQueue(ratelimit.LargeDecodeSlots, 1),
 		hugeDecodes:      ratelimit.NewQueue(ratelimit.HugeDecodeSlots, 1),
 		nodes:            ratelimit.NewQueue(math.MaxInt, 1),
-		expensive:        ratelimit.NewQueue(ratelimit.ExpensiveSlots, ratelimit.ExpensiveSlots-1),
-		documentReads:    ratelimit.NewQueue(ratelimit.DocumentReadSlots, 1),
+		expensive:        ratelimit.NewQueue(ratelimit.ExpensiveSlots, ratelimit.ExpensiveSlots-1).KeepSlotForAdmins(),
+		documentReads:    ratelimit.NewQueue(ratelimit.DocumentReadSlots, 1).KeepSlotForAdmins(),
+		operatorBodies:   ratelimit.NewQueue(ratelimit.MaxHugeOperatorBodies, ratelimit.MaxHugeOperatorBodies).KeepSlotForAdmins(),
 		failureLog:       ratelimit.NewFailureLimiter("log lines", ratelimit.SourceLogRate, ratelimit.TotalLogRate).Strict(),
 	}
 }
@@ -59,6 +65,7 @@ func newAdmission() admission {
 // A queueTicket records the queue slots that a request holds.
 type queueTicket struct {
 	key      string // identifies the caller in the queues; see queueKey
+	isAdmin  bool
 	queues   [2]*ratelimit.Queue
 	held     int               // the number of queues in which the request holds a slot
 	bytes    int               // size of the body or response that the slots are held for
@@ -70,7 +77,7 @@ type queueTicket struct {
 
 // await waits for a slot in q, but does not record it in the ticket. The caller must arrange its release.
 func (t *queueTicket) await(ctx context.Context, q *ratelimit.Queue) *api.Problem {
-	if q.Acquire(ctx, t.key, ratelimit.TurnTimeout) != nil {
+	if q.AcquireAs(ctx, t.key, t.isAdmin, ratelimit.TurnTimeout) != nil {
 		return busyProblem("too many such requests are in progress (the limit is %s; a request waits up to %s)",
 			q.Describe(), ratelimit.TurnTimeout)
 	}
@@ -94,7 +101,7 @@ func (t *queueTicket) release() {
 	ratelimit.Reclaim(t.bytes)
 	t.bytes = 0
 	for ; t.held > 0; t.held-- {
-		t.queues[t.held-1].Release(t.key)
+		t.queues[t.held-1].ReleaseAs(t.key, t.isAdmin)
 	}
 }
 
@@ -114,7 +121,7 @@ func (t *queueTicket) finish(written int) {
 	}
 	if t.reading != nil {
 		ratelimit.Reclaim(written)
-		t.reading.Release(t.key)
+		t.reading.ReleaseAs(t.key, t.isAdmin)
 	}
 	t.release()
 	if t.response != nil {
@@ -150,6 +157,21 @@ func queueKey(c api.Caller) string {
 	return cmp.Or(c.Operator, c.KeyID)
 }
 
+// classOf names the callers who share one limit on long polls or streams with c, so that no class can use up another's.
+func classOf(c api.Caller) string {
+	switch {
+	case c.Role == api.Admin:
+		return "admins"
+	case c.NodeID != "":
+		return "nodes"
+	case c.IsMachine():
+		return "booters"
+	case isAnonymous(c):
+		return "anonymous clients"
+	}
+	return "API keys and operators who are not admins"
+}
+
 // documentReads are the operations that return what a node has uploaded, which means that a node can make
 // their responses large. A caller is served one such request at a time, and its next request waits until
 // the previous response has been written.
@@ -165,9 +187,9 @@ var documentReads = []*api.Operation{
 // ended. A request with a JSON body joins its queues only once the whole body has arrived, so that a
 // client that sends slowly holds no slot in them.
 func (a *API) enforceLimits(ctx huma.Context, caller api.Caller) (release func(), p *api.Problem) {
-	route := routeOf(ctx)
+	route := routeOf(ctx).limitedFor(caller)
 	ticket := &requestInfoOf(ctx.Context()).ticket
-	ticket.key = queueKey(caller)
+	ticket.key, ticket.isAdmin = queueKey(caller), caller.Role == api.Admin
 	r, w := humago.Unwrap(ctx)
 	if q := a.admission.documentReads; slices.Contains(documentReads, route.Operation) {
 		if p := ticket.await(r.Context(), q); p != nil {
@@ -194,6 +216,18 @@ func (a *API) enforceLimits(ctx huma.Context, caller api.Caller) (release func()
 		}
 	}
 	return a.acquireSlot(ctx, caller, route)
+}
+
+// limitedFor returns r with the limits that apply to a caller. Anyone who reads plans may ask for a dry run, whose
+// requests can be authorized only once they have been read. Only those that declare something can be huge, so a
+// caller who may not declare gets no slot for a huge body.
+func (r *route) limitedFor(caller api.Caller) *route {
+	if r.Operation != api.OpDryRun || caller.May(api.ActDeclare) {
+		return r
+	}
+	limited := *r
+	limited.limits.Body = api.SysinfoBodyLimit
+	return &limited
 }
 
 // tooLarge refuses a body that exceeds the limit in bytes.
@@ -385,8 +419,7 @@ func (a *API) acquireSlot(ctx huma.Context, caller api.Caller, r *route) (releas
 		size = r.limits.Body
 	}
 	waits := func() bool { return r.LongPoll && requestsWait(ctx.Query("wait")) }
-	var semaphore chan struct{}
-	var callers string
+	polls, limit := a.admission.polls, ratelimit.MaxLongPolls
 	switch {
 	case requestInfoOf(ctx.Context()).isRehearsal:
 		// This is a dry run that came in the body of another request, which already holds a slot for
@@ -408,21 +441,15 @@ func (a *API) acquireSlot(ctx huma.Context, caller api.Caller, r *route) (releas
 		}
 		return func() { budget.Return(caller.Operator, 1) }, nil
 	case r.LongPoll && caller.NodeID != "":
-		semaphore, callers = a.nodePolls, "nodes"
+		polls, limit = a.admission.nodePolls, ratelimit.MaxNodePolls
 	case !waits():
 		return func() {}, nil
-	case isAnonymous(caller):
-		semaphore, callers = a.anonymousPolls, "anonymous clients"
-	default:
-		semaphore, callers = a.polls, "operators and API keys"
 	}
-	select {
-	case semaphore <- struct{}{}:
-		return func() { <-semaphore }, nil
-	default:
-		return nil, busyProblem("too many concurrent long polls (the limit is %d for %s, except for requests without wait)",
-			cap(semaphore), callers)
+	class := classOf(caller)
+	if !polls.Take(class, 1) {
+		return nil, busyProblem("too many concurrent long polls (the limit is %d for %s, except for requests without wait)", limit, class)
 	}
+	return func() { polls.Return(class, 1) }, nil
 }
 
 // reserveBody reserves memory for a large body from a node or booter. It does not wait,
@@ -442,12 +469,16 @@ func (a *API) reserveBody(key string, size int64) (release func(), p *api.Proble
 // waitForHugeSlot waits until an operator's huge body may be read. Such a request waits instead of being
 // refused, so that sending the declarations of many nodes at once succeeds.
 func (a *API) waitForHugeSlot(ctx context.Context) (release func(), p *api.Problem) {
-	select {
-	case a.hugeBodies <- struct{}{}:
-		return func() { <-a.hugeBodies }, nil
-	case <-ctx.Done():
-		return nil, (*api.Problem)(unavailableProblem("the request was canceled while it was queued"))
+	trusted, stop := a.whileTrusted(ctx)
+	defer stop()
+	t, queue := &requestInfoOf(ctx).ticket, a.admission.operatorBodies
+	if queue.AcquireAs(trusted, t.key, t.isAdmin, math.MaxInt64) == nil {
+		return func() { queue.ReleaseAs(t.key, t.isAdmin) }, nil
 	}
+	if revoked := revocationCause(trusted); revoked != nil {
+		return nil, (*api.Problem)(a.toProblem(ctx, revoked))
+	}
+	return nil, (*api.Problem)(unavailableProblem("the request was canceled while it was queued"))
 }
 
 // requestsWait reports whether the wait parameter of a long poll is non-zero.

@@ -19,6 +19,7 @@ import (
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/ratelimit"
 	"muster.internal/internal/control/software"
+	"muster.internal/internal/domain/admission"
 	"muster.internal/internal/image/cloud"
 	"muster.internal/internal/image/limited"
 )
@@ -140,6 +141,8 @@ func TestLimitsReference(t *testing.T) {
 		row{"HTTP/2 streams on one connection", ratelimit.MaxStreams},
 		row{"Nesting of JSON", ratelimit.MaxDepth},
 		row{"Values in one JSON list or object", ratelimit.MaxValues},
+		row{"A string, unless its field allows more", fmt.Sprintf("%d bytes; that of a node or booter is cut to %d", admission.MaxRequestText, admission.MaxText)},
+		row{"A list or map, unless its field allows more", admission.MaxItems},
 		row{"A login's wait behind failed ones", formatSeconds(ratelimit.MaxLoginWait)})
 	table("Connections, by estimated memory",
 		row{"All connections before their TLS handshake", formatBytes(ratelimit.ConnectingBudget)},
@@ -157,8 +160,9 @@ func TestLimitsReference(t *testing.T) {
 		row{"Responses above " + formatBytes(ratelimit.HugeBody) + " that nodes are reading", fmt.Sprintf("%d, and 1 each", ratelimit.HugeResponses)},
 		row{"One entry in a node's list of owned resources", formatBytes(ratelimit.OwnedEntryLimit)},
 		row{"Anonymous bodies above " + formatBytes(ratelimit.LargeBody) + " being decoded", ratelimit.AnonymousDecodeSlots},
-		row{"Operations `" + strings.Join(expensive, "`, `") + "` in progress", ratelimit.ExpensiveSlots},
-		row{"Reads of nodes' software, reports, owned resources and inventories in progress", fmt.Sprintf("%d, and 1 each", ratelimit.DocumentReadSlots)},
+		row{"Operations `" + strings.Join(expensive, "`, `") + "` in progress", fmt.Sprintf("%d, of which 1 is kept for admins", ratelimit.ExpensiveSlots)},
+		row{"Operators' and keys' bodies above " + formatBytes(api.SysinfoBodyLimit), fmt.Sprintf("%d, of which 1 is kept for admins", ratelimit.MaxHugeOperatorBodies)},
+		row{"Reads of nodes' software, reports, owned resources and inventories in progress", fmt.Sprintf("%d, of which 1 is kept for admins, and 1 each", ratelimit.DocumentReadSlots)},
 		row{"Streams and long polls of operators with a selector", fmt.Sprintf("%d, and %d each", ratelimit.LimitedStreams, ratelimit.LimitedStreamShare)},
 		row{"The wait for a slot", formatSeconds(ratelimit.TurnTimeout)})
 	table("Tasks",
@@ -180,6 +184,7 @@ func TestLimitsReference(t *testing.T) {
 		row{"One action of one caller on one subject", formatRate(ratelimit.RepeatedAuditRate)},
 		row{"Each node" + unit, formatRate(ratelimit.NodeAuditRate)},
 		row{"Each booter key" + unit, formatRate(ratelimit.BooterAuditRate)},
+		row{"Each maintainer" + unit, formatRate(ratelimit.MaintainerAuditRate)},
 		row{"Each anonymous source" + unit, formatRate(ratelimit.SourceAuditRate)},
 		row{"All anonymous sources" + unit, formatRate(ratelimit.AnonymousAuditRate)})
 	table("Log lines for failed requests, without --verbose",

@@ -115,6 +115,58 @@ func testOperatorHugeBodies(t *testing.T) {
 	}
 }
 
+// startHugeRequest sends the headers of a request with a body of 7 MiB, which never arrives. It returns the response's status.
+func startHugeRequest(t *testing.T, a *httpapi.API, route, token string) <-chan int {
+	body, sender := io.Pipe()
+	t.Cleanup(func() { sender.Close() })
+	method, path, _ := strings.Cut(route, " ")
+	r := httptest.NewRequestWithContext(t.Context(), method, path, body)
+	r.ContentLength = 7 << 20
+	r.Header.Set("Authorization", "Bearer "+token)
+	r.Header.Set("Content-Type", "application/json")
+	status := make(chan int, 1)
+	go func() {
+		w := httptest.NewRecorder()
+		a.ServeHTTP(w, r)
+		status <- w.Code
+	}()
+	synctest.Wait()
+	return status
+}
+
+func TestHugeBodiesKeepASlotForAdmins(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		f := &revokingService{fake: new(fake), revoked: make(chan struct{})}
+		a := httpapi.New(f, httpapi.Options{})
+		const declare = "PUT /v1/nodes/n1/declaration"
+		if got := <-startHugeRequest(t, a, "POST /v1/dry-runs", "key-read_only"); got != 413 {
+			t.Errorf("the huge dry run of a key that may declare nothing got %d, want 413", got)
+		}
+		startHugeRequest(t, a, declare, "key-deploy")
+		queued := startHugeRequest(t, a, declare, "key-full")
+		huge := `{"resources":[]}` + strings.Repeat(" ", 7<<20)
+		if w := send(a, "PUT", "/v1/nodes/n1/declaration", "admin", huge); w.Code != 200 {
+			t.Errorf("an admin's huge declaration got %d %s, want 200", w.Code, w.Body)
+		}
+		close(f.revoked)
+		if got := <-queued; got != 401 {
+			t.Errorf("a queued request whose key was revoked got %d, want 401", got)
+		}
+	})
+}
+
+func TestLongTextIsRefusedBeforeItsHandler(t *testing.T) {
+	f := new(fake)
+	body := fmt.Sprintf(`{"node_ids":["n1"],"give_up":{"n1":[%q]}}`, strings.Repeat("x", 1025))
+	w := send(httpapi.New(f, httpapi.Options{}), "POST", "/v1/reboots", "maintainer", body)
+	if want := "has 1025 bytes, and may have at most 1024"; w.Code != 400 || !strings.Contains(w.Body.String(), want) {
+		t.Errorf("got %d %s, want 400 and %q", w.Code, w.Body, want)
+	}
+	if calls := f.takeCalls(); len(calls) > 0 {
+		t.Errorf("the request caused the calls %.80q, want none", calls)
+	}
+}
+
 type readDeadlineRecorder struct {
 	*httptest.ResponseRecorder
 	deadline time.Time
@@ -194,14 +246,14 @@ func TestExpensiveRequestsAreQueued(t *testing.T) {
 		for _, c := range []struct {
 			token   string
 			running int64
-		}{{"viewer", 1}, {"viewer", 2}, {"viewer", 2}, {"admin", 3}, {"admin", 3}} {
+		}{{"viewer", 1}, {"viewer", 1}, {"maintainer", 2}, {"key-full", 2}, {"admin", 3}, {"admin", 3}} {
 			go func() { codes <- send(a, "GET", "/v1/audit/verify", c.token, "").Code }()
 			if synctest.Wait(); v.running.Load() != c.running {
 				t.Errorf("%d requests run after one from %s, want %d", v.running.Load(), c.token, c.running)
 			}
 		}
 		close(v.finish)
-		for range 5 {
+		for range 6 {
 			if code := <-codes; code != 200 {
 				t.Errorf("status %d", code)
 			}

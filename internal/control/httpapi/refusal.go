@@ -39,7 +39,7 @@ func (a *API) observeRefusal(r *http.Request, q *requestInfo, pattern string) {
 		Operation: o.ID,
 		Request:   r.Method + " " + api.OneLine(redactedPath(r)),
 		Code:      p.Code,
-		Reason:    truncate(api.OneLine(secretInPath.ReplaceAllString(p.Error(), "${1}…")), maxReason),
+		Reason:    truncate(api.OneLine(hideSecrets(p.Error())), maxReason),
 		Err:       q.err,
 	}
 	f.Caller.Source = remoteHost(r.RemoteAddr)

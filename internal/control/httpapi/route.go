@@ -12,14 +12,16 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/ratelimit"
+	bounds "muster.internal/internal/domain/admission"
 	"muster.internal/internal/sys/safego"
 )
 
 // A route is an operation that is being served.
 type route struct {
 	*api.Operation
-	limits  api.Limits // with the defaults filled in
-	streams bool       // set by handleStream
+	limits  api.Limits   // with the defaults filled in
+	streams bool         // set by handleStream
+	input   reflect.Type // the struct with the request's parameters and its Body; set by register
 }
 
 func newRoute(o *api.Operation) *route {
@@ -86,7 +88,8 @@ func (r *route) humaOperation() huma.Operation {
 // A request from a node or a booter is admitted before it reaches handle.
 func register[I, O any](a *API, r *route, handle func(context.Context, *I) (*O, error)) {
 	a.routes[r.Route] = r
-	prepare := a.inputPreparer(r, reflect.TypeFor[I]())
+	r.input = reflect.TypeFor[I]()
+	prepare := a.inputPreparer(r)
 	operation := r.humaOperation()
 	if r.OptionalBody {
 		// huma.Register fills in the RequestBody and marks it as required, which is undone afterwards.
@@ -106,23 +109,29 @@ func register[I, O any](a *API, r *route, handle func(context.Context, *I) (*O, 
 }
 
 // inputPreparer returns the function that runs on each decoded input of the route, before its handler. That
-// function converts durations from seconds, and has a node's or booter's message admitted.
-func (a *API) inputPreparer(r *route, input reflect.Type) func(context.Context, reflect.Value) error {
-	durations := slices.DeleteFunc(reflect.VisibleFields(input), func(f reflect.StructField) bool {
+// function converts durations from seconds, bounds every string and list, and has a node's or booter's
+// message admitted.
+func (a *API) inputPreparer(r *route) func(context.Context, reflect.Value) error {
+	durations := slices.DeleteFunc(reflect.VisibleFields(r.input), func(f reflect.StructField) bool {
 		return f.Type != reflect.TypeFor[time.Duration]()
 	})
-	body, hasBody := input.FieldByName("Body")
-	isMessage := hasBody && r.isForNodes()
+	body, _ := r.input.FieldByName("Body")
+	hasMessage := r.hasMessage()
 	return func(ctx context.Context, in reflect.Value) error {
 		// Clients send durations in seconds, and huma has stored each number as if it were nanoseconds.
 		for _, f := range durations {
 			d := in.FieldByIndex(f.Index)
 			d.SetInt(d.Int() * int64(time.Second))
 		}
+		if !hasMessage {
+			if err := bounds.Check(in.Addr().Interface()); err != nil {
+				return a.toProblem(ctx, err)
+			}
+		}
 		if r.isForBooters() {
 			return a.admitBooterRequest(ctx, in)
 		}
-		if isMessage {
+		if hasMessage {
 			return a.admitMessage(ctx, in.FieldByIndex(body.Index).Addr().Interface())
 		}
 		return nil

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"net/http"
+	"reflect"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -46,3 +47,9 @@ func (a *API) PathsForTest() map[string]*huma.PathItem { return a.huma.OpenAPI()
 
 // LimitsForTest returns an operation's limits, with the defaults filled in.
 func LimitsForTest(o *api.Operation) api.Limits { return newRoute(o).limits }
+
+// InputForTest returns the type to which an operation's requests are decoded, and whether its Body is a machine's message.
+func (a *API) InputForTest(o *api.Operation) (input reflect.Type, hasMessage bool) {
+	r := a.routes[o.Route]
+	return r.input, r.hasMessage()
+}

@@ -124,6 +124,9 @@ func (s *Service) startNodeRollout(
 			return r, err
 		}
 	}
+	if err := s.checkGiveUp(ctx, req); err != nil {
+		return r, err
+	}
 	err = s.ChangeRollouts(ctx, now, by, nil, func(t *store.Tx, b *api.Blueprint) (err error) {
 		r, err = s.addNodeRollout(t, b, req, patch)
 		return err

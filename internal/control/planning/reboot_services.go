@@ -205,6 +205,41 @@ func (s *Service) addLosses(ctx context.Context, p *api.ImpactPreview) error {
 	return nil
 }
 
+// maxUnreportedLosses is how many names a request may give up on a node besides those that the node would lose.
+// A few are allowed, because a service may have stopped since the preview.
+const maxUnreportedLosses = 16
+
+// checkGiveUp refuses a request whose GiveUp is not a list of workloads. The rollout stores that list.
+func (s *Service) checkGiveUp(ctx context.Context, req api.RebootRequest) error {
+	withLongList := map[string]bool{}
+	for _, id := range req.NodeIDs {
+		if slices.ContainsFunc(req.GiveUp[id], func(name string) bool { return !api.Printable(name) }) {
+			return api.Invalid("give_up", "a name for node %s has control or invisible characters", id)
+		}
+		if len(req.GiveUp[id]) > maxUnreportedLosses {
+			withLongList[id] = true
+		}
+	}
+	if len(withLongList) == 0 {
+		return nil
+	}
+	services, err := s.readServices(ctx, withLongList)
+	if err != nil {
+		return err
+	}
+	for id := range withLongList {
+		unreported := slices.DeleteFunc(slices.Clone(req.GiveUp[id]), func(name string) bool {
+			_, isReported := slices.BinarySearch(services[id].Losses, name)
+			return isReported
+		})
+		if len(unreported) > maxUnreportedLosses {
+			return api.Invalid("give_up", "names %d workloads that node %s would not lose, such as %.64q; preview the reboot again",
+				len(unreported), id, unreported[0])
+		}
+	}
+	return nil
+}
+
 // readServices returns the reported services of the nodes with the given IDs; see findServices.
 func (s *Service) readServices(ctx context.Context, ids map[string]bool) (map[string]planner.Services, error) {
 	return db.Load(ctx, s.Snapshot, "reading the nodes' services", func(r *db.ReadTx) (map[string]planner.Services, error) {

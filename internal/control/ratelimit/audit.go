@@ -9,7 +9,7 @@ import (
 	"muster.internal/api"
 )
 
-// An AuditLimiter limits the audit entries that anonymous clients, nodes and booters cause.
+// An AuditLimiter limits the audit entries that anonymous clients, nodes, booters and maintainers cause.
 //
 // Each caller has an overall budget, which is a rate limit on all the audit entries that the caller
 // causes. The caller also has a smaller budget for each pair of action and subject, so that one flapping
@@ -44,6 +44,8 @@ type auditTotal struct {
 // callers share.
 func auditTotals(by api.Caller) []auditTotal {
 	switch {
+	case by.Operator != "":
+		return []auditTotal{{"operator " + by.Operator, MaintainerAuditRate}}
 	case by.KeyID == "":
 		return []auditTotal{{"source " + SourcePrefix(by.Source), SourceAuditRate}, {"anonymous", AnonymousAuditRate}}
 	case by.NodeID != "" || by.Scope == api.ScopeAgent:

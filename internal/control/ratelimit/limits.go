@@ -53,11 +53,12 @@ var (
 // Budgets for audit entries; see AuditLimiter. RepeatedAuditRate counts entries. The others
 // count a large entry several times: the size of its detail divided by AuditUnit, rounded up.
 var (
-	RepeatedAuditRate  = Rate{Interval: time.Minute, Burst: 100} // one action of one caller on one subject
-	NodeAuditRate      = Rate{Interval: 30 * time.Second, Burst: 5_000}
-	BooterAuditRate    = Rate{Interval: time.Second, Burst: 200_000}
-	SourceAuditRate    = Rate{Interval: 10 * time.Second, Burst: 5_000}
-	AnonymousAuditRate = Rate{Interval: time.Second, Burst: 50_000} // all sources together
+	RepeatedAuditRate   = Rate{Interval: time.Minute, Burst: 100} // one action of one caller on one subject
+	NodeAuditRate       = Rate{Interval: 30 * time.Second, Burst: 5_000}
+	BooterAuditRate     = Rate{Interval: time.Second, Burst: 200_000}
+	MaintainerAuditRate = Rate{Interval: 5 * time.Second, Burst: 50_000} // enough to drain and reboot a large fleet
+	SourceAuditRate     = Rate{Interval: 10 * time.Second, Burst: 5_000}
+	AnonymousAuditRate  = Rate{Interval: time.Second, Burst: 50_000} // all sources together
 )
 
 // AuditUnit is the number of bytes of an audit entry's detail that count as one more entry.

@@ -45,8 +45,8 @@ const (
 	AnonymousDecodeSlots = 1 // large bodies of anonymous callers
 	LargeDecodeSlots     = 3 // large bodies of nodes and booters
 	HugeDecodeSlots      = 1 // huge bodies of nodes and booters, and api.LargeReadQueue
-	ExpensiveSlots       = 3 // api.ExpensiveQueue; one caller may hold all but one
-	DocumentReadSlots    = 3 // operators' reads of what nodes have uploaded; one for each caller
+	ExpensiveSlots       = 3 // api.ExpensiveQueue; one is kept for admins, and an admin may hold all but one
+	DocumentReadSlots    = 3 // operators' reads of what nodes have uploaded; one is kept for admins, and each caller may hold one
 	// QueueRetrySeconds is how long a node is told to wait after its request timed out in a queue.
 	QueueRetrySeconds = 10
 )
@@ -57,12 +57,11 @@ var (
 	TotalLogRate  = Rate{Interval: time.Second, Burst: 1000}
 )
 
-// MaxLongPolls limits concurrent long polls. Anonymous machines waiting for approval
-// have a separate limit of the same size, so that they cannot crowd out booters and
-// operators.
+// MaxLongPolls limits concurrent long polls. It applies separately to admins, to other operators and API
+// keys, to booters, and to anonymous machines waiting for approval, so that none can crowd out the others.
 const MaxLongPolls = 4096
 
-// MaxEventStreams limits the concurrent event streams of a process.
+// MaxEventStreams limits the concurrent event streams of a process. Admins have a separate limit of the same size.
 const MaxEventStreams = 256
 
 // LimitedStreams limits the streams and long polls of all operators who are limited to some nodes, and
@@ -74,5 +73,5 @@ const LimitedStreams, LimitedStreamShare = MaxEventStreams / 2, 8
 const MaxNodePolls = 16384
 
 // MaxHugeOperatorBodies limits concurrent bodies above api.SysinfoBodyLimit (declarations) from
-// operators and API keys. Further requests are queued.
+// operators and API keys. One slot is kept for admins. Further requests are queued.
 const MaxHugeOperatorBodies = 2

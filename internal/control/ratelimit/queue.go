@@ -14,6 +14,7 @@ import (
 // behind at most one request of each other caller, however many requests those callers have queued.
 type Queue struct {
 	slots, perKey int
+	nonAdmins     *Queue // which all callers but admins pass first; nil unless KeepSlotForAdmins was called
 
 	mu    sync.Mutex
 	free  int
@@ -36,10 +37,43 @@ func NewQueue(slots, perKey int) *Queue {
 	return &Queue{slots: slots, free: slots, perKey: perKey, keys: map[string]*queueKey{}}
 }
 
+// KeepSlotForAdmins makes AcquireAs leave one slot of q to admins, and returns q. Each other caller gets one of the rest at a time.
+func (q *Queue) KeepSlotForAdmins() *Queue {
+	q.nonAdmins = NewQueue(q.slots-1, 1)
+	return q
+}
+
+// AcquireAs is like Acquire, but respects KeepSlotForAdmins. Unless it returns an error, the caller must call ReleaseAs.
+func (q *Queue) AcquireAs(ctx context.Context, key string, isAdmin bool, timeout time.Duration) error {
+	if isAdmin || q.nonAdmins == nil {
+		return q.Acquire(ctx, key, timeout)
+	}
+	began := time.Now()
+	if err := q.nonAdmins.Acquire(ctx, key, timeout); err != nil {
+		return err
+	}
+	err := q.Acquire(ctx, key, timeout-time.Since(began))
+	if err != nil {
+		q.nonAdmins.Release(key)
+	}
+	return err
+}
+
+// ReleaseAs returns a slot that AcquireAs granted.
+func (q *Queue) ReleaseAs(key string, isAdmin bool) {
+	q.Release(key)
+	if !isAdmin && q.nonAdmins != nil {
+		q.nonAdmins.Release(key)
+	}
+}
+
 // Describe describes the limits, for an error message.
 func (q *Queue) Describe() string {
 	if q.slots == math.MaxInt {
 		return fmt.Sprintf("%d at a time for each caller", q.perKey)
+	}
+	if q.nonAdmins != nil {
+		return fmt.Sprintf("%d at a time in total, of which one is kept for admins; %d for each admin, and 1 for each other caller", q.slots, q.perKey)
 	}
 	return fmt.Sprintf("%d at a time in total, and %d for each caller", q.slots, q.perKey)
 }

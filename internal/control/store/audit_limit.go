@@ -7,6 +7,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/ratelimit"
+	"muster.internal/internal/domain/audit"
 )
 
 // auditLimit says how a transaction is subject to its caller's audit budget, which limits the rate of
@@ -18,7 +19,7 @@ type auditLimit struct {
 }
 
 // LimitAudit subjects the transaction to the caller's audit budget. Call it for an anonymous caller;
-// Store.Write calls it for nodes and booters.
+// Store.Write calls it for nodes, booters and maintainers.
 func (t *Tx) LimitAudit() {
 	on := t.Store.auditLimiter != nil
 	t.auditLimit.counted, t.auditLimit.enforced = on, on
@@ -57,6 +58,9 @@ func (t *Tx) checkAuditBudget() error {
 	}
 	shortest := time.Duration(math.MaxInt64)
 	for _, e := range entries {
+		if t.Caller.Operator != "" && audit.EffectOf(e.Action) == audit.RevokesCredential {
+			return nil // a person can always log out, or replace a password
+		}
 		wait, _ := t.Store.auditLimiter.Wait(t.Now, t.Caller, e.Subject, e.Action)
 		shortest = min(shortest, wait)
 		if shortest == 0 {

@@ -50,7 +50,7 @@ type Options struct {
 	// InitialBudget is the disruption budget until an operator sets one.
 	InitialBudget api.Budget
 
-	// AuditLimiter limits the audit entries of machines and anonymous clients. It may be nil.
+	// AuditLimiter limits the audit entries of machines, maintainers and anonymous clients. It may be nil.
 	AuditLimiter *ratelimit.AuditLimiter
 
 	// Self identifies the musterd replica that opens the store. It is zero for other users of the store.
@@ -133,7 +133,7 @@ func (s *Store) Write(ctx context.Context, name string, now time.Time, by api.Ca
 	var t *Tx
 	err := s.DB.Write(ctx, name, now, by, func(inner *db.Tx) error {
 		t = &Tx{Tx: inner, Store: s}
-		if by.IsMachine() {
+		if by.IsMachine() || by.Role == api.Maintainer {
 			t.LimitAudit()
 		}
 		// If the caller is a booter, check inside the transaction that it still exists. Otherwise a

@@ -1,6 +1,6 @@
-// Package admission holds the rules for messages from nodes. A node may be broken or
-// compromised, so Bound limits what a message contains, and the methods of Issued remove
-// statements about things that the control plane never gave to that node.
+// Package admission limits every string, list and map in the API's requests; see Bound and Check.
+// A node may be broken or compromised, so the methods of Issued also remove its statements about
+// things that the control plane never gave to it.
 package admission
 
 import (

@@ -15,101 +15,26 @@ import (
 	"muster.internal/api/resource"
 )
 
-// These limits apply to every field that is not in the exceptions table.
-const (
-	MaxText  = 512  // bytes; a longer text is cut
-	MaxItems = 1024 // items; a longer list or map is refused, because a truncated list could mislead
-)
-
-const (
-	maxReason = 1024      // bytes of an error message
-	maxRef    = 4096 + 64 // bytes of a resource reference: the longest path plus the resource's kind
-)
-
-// A limit restricts the size of one field of a message, and of the elements, keys and values in that field.
-type limit struct {
-	text  int // the maximum length in bytes; 0 means MaxText
-	items int // the maximum length of a list or map; 0 means MaxItems
-	// name is true for text that must stay equal to a name in a declaration. Such names may contain Unicode
-	// format characters, so only control characters cause the text to be cleaned.
-	name bool
-	// verbatim leaves the field untouched, because the code that parses the field enforces its limits.
-	verbatim bool
-}
-
-// A field is a struct type and the name of one of its fields.
-type field struct {
-	of   reflect.Type
-	name string
-}
-
-func fieldOf[T any](name string) field { return field{reflect.TypeFor[T](), name} }
-
-// exceptions holds the fields for which the default limits do not fit.
-var exceptions = map[field]limit{
-	fieldOf[resource.Report]("Lines"):  {items: 2 * resource.MaxResources},
-	fieldOf[resource.Revert]("Reason"): {text: maxReason},
-	fieldOf[resource.Line]("Reason"):   {text: maxReason},
-
-	fieldOf[api.DeclarationDigests]("Digests"):     {text: maxRef, items: 2 * resource.MaxResources, name: true},
-	fieldOf[api.DeclarationDigests]("Data"):        {items: resource.MaxResources},
-	fieldOf[api.ErasureFailure]("Message"):         {text: maxReason},
-	fieldOf[api.Hardware]("Settings"):              {verbatim: true},
-	fieldOf[api.LinkPoll]("Erasing"):               {text: 4096},
-	fieldOf[api.LogBatch]("Lines"):                 {items: 4096},
-	fieldOf[api.PackageList]("Packages"):           {items: api.MaxPackages},
-	fieldOf[api.PackageList]("Updates"):            {items: api.MaxPackages},
-	fieldOf[api.PatchResult]("Versions"):           {items: api.MaxPatchUpdates},
-	fieldOf[api.SoftwareSummary]("RebootReasons"):  {items: 8},
-	fieldOf[api.SoftwareSummary]("Unchecked"):      {items: 8},
-	fieldOf[api.SoftwareSummary]("SecurityBlocks"): {text: 32, items: 8},
-	fieldOf[api.LogUpload]("Output"):               {items: api.MaxConsoleOutput},
-	fieldOf[resource.GuestStatus]("Addresses"):     {text: 45, items: 16},
-	fieldOf[api.Profile]("Facts"):                  {items: 64},
-	fieldOf[api.Profile]("Profile"):                {items: 256 << 10}, // bytes; enough for a pool of a thousand disks
-
-	fieldOf[api.Services]("Running"):   {items: api.MaxUnits},
-	fieldOf[api.Services]("Starting"):  {items: api.MaxUnits},
-	fieldOf[api.Services]("Failed"):    {items: api.MaxUnits},
-	fieldOf[api.Services]("Installed"): {items: api.MaxUnits},
-	fieldOf[api.Services]("Declared"):  {items: api.MaxUnits},
-
-	fieldOf[api.ModuleCertificateRequest]("CSR"): {verbatim: true},
-	fieldOf[api.ModuleCertificateRequest]("CRL"): {verbatim: true},
-
-	fieldOf[api.BooterStatus]("Staged"):         {text: 80, items: 1000},
-	fieldOf[api.BooterStatus]("Errors"):         {text: maxReason, items: api.MaxBooterErrors},
-	fieldOf[api.BooterStatus]("StagingErrors"):  {text: maxReason, items: api.MaxBooterErrors},
-	fieldOf[api.BooterStatus]("Counters"):       {text: 64, items: 1000},
-	fieldOf[api.BooterStatus]("OtherAddresses"): {items: 4096},
-	fieldOf[api.BooterStatus]("OtherServers"):   {items: api.MaxBooterErrors},
-	fieldOf[api.BooterStatus]("Loops"):          {items: 1000},
-	fieldOf[api.BooterStatus]("Sessions"):       {items: 10_000},
-
-	fieldOf[api.Announcement]("Sysinfo"): {verbatim: true},
-	fieldOf[api.Sighting]("ServiceTag"):  {verbatim: true},
-	fieldOf[api.BootTrace]("Steps"):      {verbatim: true},
-	fieldOf[api.BootTrace]("Others"):     {verbatim: true},
-	fieldOf[api.Survey]("Disks"):         {verbatim: true},
-	fieldOf[api.Survey]("Warnings"):      {verbatim: true},
-	fieldOf[api.SetupProgress]("Steps"):  {verbatim: true},
-	fieldOf[api.SetupOutcome]("Reason"):  {verbatim: true},
-	fieldOf[api.SetupOutcome]("Log"):     {verbatim: true},
-	fieldOf[api.SetupOutcome]("Stdout"):  {verbatim: true},
-	fieldOf[api.SetupOutcome]("Stderr"):  {verbatim: true},
-
-	fieldOf[api.CertificateRequest]("CSR"):  {verbatim: true},
-	fieldOf[api.QuorumReport]("State"):      {verbatim: true},
-	fieldOf[api.RegisterRequest]("Sysinfo"): {verbatim: true},
-	fieldOf[api.EnrollRequest]("Sysinfo"):   {verbatim: true},
-	fieldOf[api.RefreshRequest]("Sysinfo"):  {verbatim: true},
-}
-
-// Bound turns every string in *message into one short line without control characters, and returns a
-// CodeInvalid problem if a list is too long. It walks the message by reflection, so a new field is
-// covered without a change here.
+// Bound turns every string in *message, which is from a node or a booter, into one short line without control
+// characters. It returns a CodeInvalid problem if a list is too long. It walks the message by reflection, so a
+// new field is covered without a change here.
 func Bound(message any) error {
-	if err := bound(reflect.ValueOf(message), limit{}); err != nil {
+	return walker{cleans: true, defaults: limit{text: MaxText, items: MaxItems}}.run(message)
+}
+
+// Check is like Bound for the request of any other caller, but changes nothing: it refuses a text that is too long.
+func Check(request any) error {
+	return walker{defaults: limit{text: MaxRequestText, items: MaxItems}}.run(request)
+}
+
+// A walker applies the limits to a value.
+type walker struct {
+	cleans   bool  // text is cleaned and cut instead of refused
+	defaults limit // for the fields that have no limit of their own
+}
+
+func (w walker) run(value any) error {
+	if err := w.bound(reflect.ValueOf(value), w.defaults); err != nil {
 		return api.Invalid(cmp.Or(strings.TrimPrefix(err.path, "."), "body"), "%s", err.problem)
 	}
 	return nil
@@ -125,59 +50,82 @@ func (v *violation) in(parent string) *violation {
 }
 
 // bound applies l to v and to the values in it, in place. It returns nil if v is acceptable.
-func bound(v reflect.Value, l limit) *violation {
+func (w walker) bound(v reflect.Value, l limit) *violation {
 	switch v.Kind() {
 	case reflect.String:
-		if v.Type() == reflect.TypeFor[resource.Ref]() {
-			l = limit{text: maxRef, name: true}
-		}
-		v.SetString(l.clean(v.String()))
+		return w.boundText(v, l)
 	case reflect.Pointer:
-		return bound(v.Elem(), l)
+		return w.bound(v.Elem(), l)
 	case reflect.Struct:
-		return boundStruct(v)
+		return w.boundStruct(v)
 	case reflect.Slice, reflect.Map:
-		if maxItems := cmp.Or(l.items, MaxItems); v.Len() > maxItems {
-			return &violation{problem: fmt.Sprintf("has a length of %d, and may have at most %d", v.Len(), maxItems)}
+		if v.Len() > l.items {
+			return &violation{problem: fmt.Sprintf("has a length of %d, and may have at most %d", v.Len(), l.items)}
 		}
 		if v.Kind() == reflect.Map {
-			return boundMap(v, l)
+			return w.boundMap(v, l)
 		}
-		return boundList(v, l)
+		return w.boundList(v, l)
 	case reflect.Interface, reflect.Array:
 		return &violation{problem: "has a type that cannot be bounded"}
 	}
 	return nil
 }
 
-// boundStruct applies the special rules for v's type, if any, and then bounds each exported field.
-func boundStruct(v reflect.Value) *violation {
-	// Some struct types, such as a hardware inventory, have their own rules for cleaning their fields.
-	skipFields, err := repair(v.Addr().Interface())
-	if err != nil {
-		return err
-	}
-	if skipFields {
+func (w walker) boundText(v reflect.Value, l limit) *violation {
+	if !w.cleans {
+		if v.Len() > l.text {
+			return &violation{problem: fmt.Sprintf("has %d bytes, and may have at most %d", v.Len(), l.text)}
+		}
 		return nil
+	}
+	if v.Type() == reflect.TypeFor[resource.Ref]() {
+		l = limit{text: maxRef, name: true}
+	}
+	v.SetString(l.clean(v.String()))
+	return nil
+}
+
+// boundStruct applies the special rules for v's type, if any, and then bounds each exported field.
+func (w walker) boundStruct(v reflect.Value) *violation {
+	if w.cleans {
+		// Some struct types, such as a hardware inventory, have their own rules for cleaning their fields.
+		skipFields, err := repair(v.Addr().Interface())
+		if err != nil {
+			return err
+		}
+		if skipFields {
+			return nil
+		}
+	} else if defaults, isDocument := documents[v.Type()]; isDocument {
+		w.defaults = defaults
 	}
 	for i := range v.NumField() {
 		if isWithinAnyLimit(v.Field(i)) {
 			continue // this spares most fields the search for their limit
 		}
 		f := v.Type().Field(i)
-		l := exceptions[field{v.Type(), f.Name}]
-		if !f.IsExported() || l.verbatim || f.Tag == `json:"-"` {
+		if !f.IsExported() || f.Tag == `json:"-"` {
 			continue
 		}
-		if err := bound(v.Field(i), l); err != nil {
-			if f.Anonymous {
-				return err // an embedded struct has no name in the JSON path
-			}
-			name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
-			return err.in("." + name)
+		l, inner := limitOf(v.Type(), f, w.defaults), w
+		if l.verbatim {
+			inner = walker{defaults: l}
+		}
+		if err := inner.bound(v.Field(i), l); err != nil {
+			return err.in(pathOf(f))
 		}
 	}
 	return nil
+}
+
+// pathOf returns what a field adds to the path in an error. An embedded struct and a request's body add nothing.
+func pathOf(f reflect.StructField) string {
+	name, _, _ := strings.Cut(cmp.Or(f.Tag.Get("json"), f.Tag.Get("query"), f.Tag.Get("path"), f.Tag.Get("header")), ",")
+	if name == "" {
+		return ""
+	}
+	return "." + name
 }
 
 // isWithinAnyLimit reports whether v is a number, a boolean or an empty string.
@@ -191,12 +139,15 @@ func isWithinAnyLimit(v reflect.Value) bool {
 	return false
 }
 
-func boundList(v reflect.Value, l limit) *violation {
-	if raw, isJSON := v.Addr().Interface().(*json.RawMessage); isJSON && len(*raw) > 0 {
-		return boundJSON(raw)
+func (w walker) boundList(v reflect.Value, l limit) *violation {
+	if v.Type() == reflect.TypeFor[json.RawMessage]() && w.cleans {
+		return boundJSON(v.Addr().Interface().(*json.RawMessage))
+	}
+	if v.Type().Elem().Kind() == reflect.Uint8 {
+		return nil // bytes have nothing to bound but their number
 	}
 	for i := range v.Len() {
-		if err := bound(v.Index(i), l); err != nil {
+		if err := w.bound(v.Index(i), l); err != nil {
 			return err.in(fmt.Sprintf("[%d]", i))
 		}
 	}
@@ -206,7 +157,7 @@ func boundList(v reflect.Value, l limit) *violation {
 // boundMap bounds the keys and values of a map. Map entries cannot be changed in place, so each entry
 // is replaced with a cleaned copy. Sorting the keys makes the result deterministic when two keys
 // become equal.
-func boundMap(v reflect.Value, l limit) *violation {
+func (w walker) boundMap(v reflect.Value, l limit) *violation {
 	keys := v.MapKeys()
 	slices.SortFunc(keys, func(a, b reflect.Value) int { return strings.Compare(a.String(), b.String()) })
 	for _, oldKey := range keys {
@@ -215,15 +166,17 @@ func boundMap(v reflect.Value, l limit) *violation {
 		element := reflect.New(v.Type().Elem()).Elem()
 		element.Set(v.MapIndex(oldKey))
 
-		err := bound(key, l)
+		err := w.bound(key, l)
 		if err == nil {
-			err = bound(element, l)
+			err = w.bound(element, l)
 		}
 		if err != nil {
 			return err.in(fmt.Sprintf(".%.64v", key))
 		}
-		v.SetMapIndex(oldKey, reflect.Value{}) // deletes the entry
-		v.SetMapIndex(key, element)
+		if w.cleans {
+			v.SetMapIndex(oldKey, reflect.Value{}) // deletes the entry
+			v.SetMapIndex(key, element)
+		}
 	}
 	return nil
 }
@@ -231,6 +184,9 @@ func boundMap(v reflect.Value, l limit) *violation {
 // boundJSON cleans every string literal in a JSON document. It scans the text instead of decoding it
 // into a type, so that it also covers fields that only a newer agent sends.
 func boundJSON(raw *json.RawMessage) *violation {
+	if len(*raw) == 0 {
+		return nil
+	}
 	if !json.Valid(*raw) {
 		return &violation{problem: "is not valid JSON"}
 	}

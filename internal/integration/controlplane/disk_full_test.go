@@ -10,6 +10,7 @@ import (
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/ratelimit"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/image"
 	"muster.internal/internal/sys/diskspace"
@@ -54,6 +55,11 @@ func TestDiskFillsUp(t *testing.T) {
 	for _, by := range []api.Caller{api.SystemCaller, {}, {NodeID: "n"}, {KeyID: "k", Scope: api.ScopeBooter}} {
 		p.WantErrorText(write(by, "revoke_key"), "disk is full")
 	}
+	viewer := api.Caller{Operator: "vic", Role: api.Viewer}
+	for ballast.Held() > diskspace.BallastBytes/2 {
+		p.OK(write(viewer, "logout"))
+	}
+	p.WantErrorText(write(viewer, "logout"), "kept for admins")
 	p.WantErrorText(p.Anonymous.Ready(ctx), "is full")
 	p.WantCheck("database", "is full")
 	if p.Attention(api.AttentionStorageFull) == "" {
@@ -65,11 +71,40 @@ func TestDiskFillsUp(t *testing.T) {
 	if left, err := p.Control.Core.Blobs.Images.List(ctx); len(left) > 0 || err != nil {
 		t.Errorf("the removed image left %v, %v", left, err)
 	}
+	for range diskspace.BallastBytes / diskspace.PieceBytes {
+		p.OK(write(Root, "revoke_key"))
+	}
+	if got := ballast.Held(); got != diskspace.StartBytes {
+		t.Errorf("commits have left %d bytes of the emergency room, want %d for the next start", got, diskspace.StartBytes)
+	}
 	p.RestartAndLogin()
+	if got := ballast.Held(); got >= diskspace.StartBytes {
+		t.Errorf("the start has left %d bytes of the emergency room, want it to release a piece", got)
+	}
 
 	setFree(1 << 30)
 	p.OK(upload())
 	if ballast.Held() != diskspace.BallastBytes {
 		t.Errorf("the emergency room has %d bytes after space has returned", ballast.Held())
 	}
+}
+
+func TestMaintainerCannotFillTheAuditLog(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	write := func(role api.Role, action, subject string) error {
+		by := api.Caller{Operator: string(role), Role: role}
+		return p.Control.Core.Write(t.Context(), "testing", p.Clock(), by, func(tx *store.Tx) error {
+			_, err := tx.Audit(action, subject, db.Detail{})
+			return err
+		})
+	}
+	for range ratelimit.RepeatedAuditRate.Burst {
+		p.OK(write(api.Maintainer, "note", "node/n1"))
+		p.OK(write(api.Admin, "note", "node/n1"))
+		p.OK(write(api.Maintainer, "logout", "operator/maintainer"))
+	}
+	p.WantProblem(write(api.Maintainer, "note", "node/n1"), api.CodeTooMany)
+	p.OK(write(api.Admin, "note", "node/n1"))
+	p.OK(write(api.Maintainer, "logout", "operator/maintainer"))
 }

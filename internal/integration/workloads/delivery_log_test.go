@@ -90,6 +90,9 @@ func TestLogStreamEnds(t *testing.T) {
 			readers = append(readers, h.OpenLog(p, p.Full))
 		}
 		p.WantProblem(p.Full.NodeLogs(p.Context(), h.Node, api.LogQuery{}, nil), api.CodeTooMany)
+		ofAdmin := h.OpenLog(p, p.Admin)
+		ofAdmin.Leave()
+		awaitGone(h, p, ofAdmin)
 
 		p.OK(p.Admin.RevokeKey(p.Context(), key.ID))
 		p.WantProblem(<-readers[0].Result, api.CodeUnauthenticated)

@@ -1,6 +1,7 @@
 package workloads_test
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -98,4 +99,28 @@ func TestPreviewNamesNodeWithoutReportedServices(t *testing.T) {
 	if got := strings.Join(preview.Impact.Unchecked, "; "); !strings.Contains(got, "whose services have not been reported") {
 		t.Errorf("the preview lists %q as unchecked", got)
 	}
+}
+
+func TestGiveUpNamesWhatTheNodeWouldLose(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx, node := t.Context(), TwoNodes(t, s)[0]
+		ExerciseLink(t, s, node)
+		var names []string
+		var running []api.RunningService
+		for i := range 100 {
+			names = append(names, fmt.Sprintf("job%d.service", i))
+			running = append(running, api.RunningService{Name: names[i], Manual: true})
+		}
+		reboot := func(names ...string) error {
+			request := api.RebootRequest{NodeIDs: []string{node}, GiveUp: map[string][]string{node: names}}
+			return ErrorOf(s.Planning.StartReboots(ctx, StartTime, Ada, request))
+		}
+		for _, invalid := range [][]string{names, {"job\x1b[2J.service"}} {
+			if err := reboot(invalid...); !api.IsCode(err, api.CodeInvalid) {
+				t.Errorf("giving up %d names such as %q returned %v, want %s", len(invalid), invalid[0], err, api.CodeInvalid)
+			}
+		}
+		MustSucceed(t, s.At(StartTime, api.Caller{NodeID: node}).LinkServices(ctx, api.Services{Running: running}))
+		MustSucceed(t, reboot(append(names, "stopped.service")...))
+	})
 }
