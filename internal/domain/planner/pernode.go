@@ -203,6 +203,9 @@ func (p *plan) placeOnNode(mod *moduleState, i int, existing []placementRef) {
 	if n.mustKeepPlacements() || n.hasLeftFleet() {
 		return
 	}
+	if len(existing) == 0 && p.awaitNewNode(mod, n) {
+		return
+	}
 	if !m.Place.EachDisk {
 		p.reconcileSlot(mod, i, "", existing)
 		return
@@ -375,6 +378,7 @@ func (p *plan) placeNew(mod *moduleState, i int, disk string, awaitsPredecessor 
 	}
 	if kindOf(m) == api.PlacementPerDisk {
 		if reason := p.initializationWait(n); reason != "" {
+			mod.countUnplaced(n)
 			p.reportWait(about, pendingOnDisk, mod.name, n.diskTitle(disk), n.title(), reason)
 			return
 		}
@@ -438,78 +442,6 @@ func (p *plan) placeNew(mod *moduleState, i int, disk string, awaitsPredecessor 
 	}
 	p.reportDone(n.subjectOf(pl), scheduledByRule, pl.Name, where, mod.name, describePlacement(m), n.encryptionNote(pl))
 	p.reuseData(n, pl)
-}
-
-// activateNodes puts a new node in service once all its base modules are up. It also returns a drained
-// node to service when the drain is ended, or when its placements must run to hand over their data.
-func (p *plan) activateNodes() {
-	for i := range p.nodes {
-		n := &p.nodes[i]
-		if n.input == nil || n.hasLeftFleet() {
-			continue
-		}
-		resumes := n.planned.State == api.NodeQuiesced &&
-			(n.input.Policy == api.PolicyInService || n.input.Policy == api.PolicyNoProvision)
-		switch {
-		case resumes && n.input.FirstBootWait != "":
-			p.reportWait(subject{node: n.planned.ID}, serviceEntryWaits, n.title(), n.input.FirstBootWait)
-		case resumes:
-			n.planned.State, n.changed = api.NodeInService, true
-			p.reportDone(subject{node: n.planned.ID}, nodeBackInService, n.title())
-		case n.planned.State == api.NodeQuiesced && p.runsToEvacuate(n):
-			n.planned.State, n.changed = api.NodeInService, true
-			p.reportDone(subject{node: n.planned.ID}, undrainedForHandover, n.title())
-		case n.planned.State == api.NodeInitializing:
-			if reason := p.initializationWait(n); reason != "" {
-				p.reportWait(subject{node: n.planned.ID}, serviceEntryWaits, n.title(), reason)
-				continue
-			}
-			n.planned.State, n.changed = api.NodeInService, true
-			p.reportDone(subject{node: n.planned.ID}, nodeEnteredService, n.title())
-		}
-	}
-}
-
-// initializationWait returns what a new node waits for before it can enter service, or "" if it is ready
-// or is not new.
-func (p *plan) initializationWait(n *node) string {
-	switch {
-	case n.planned.State != api.NodeInitializing:
-		return ""
-	case n.isUnapproved():
-		return "its registration is " + string(n.input.Registration)
-	case n.input.Seen == nil:
-		return "its agent has not reported yet"
-	case n.input.FirstBootWait != "":
-		return n.input.FirstBootWait
-	case n.input.Illumos:
-		return ""
-	case p.quorumWait(n, false) != "":
-		return n.input.QuorumWait
-	}
-	for _, mod := range p.order {
-		if mod.desired == nil || !mod.desired.Base {
-			continue
-		}
-		if p.unmetRequirement(n, mod.desired) != nil && !n.fallback.modules[mod.name] {
-			// The module does not seem to apply to the node. But that may be only because the agent has not
-			// described its operating system yet, which it does after its first report. Until then, all of
-			// the module's Needs look unmet.
-			lacksProfile := n.input.Seen.Profile.Arch == "" && n.input.InitrdOnlyImage == ""
-			if lacksProfile && len(mod.desired.Needs) > 0 && module.Selects(mod.desired.Place.Where, n.input.Labels) {
-				return "it may need " + mod.name + ", and its agent has not reported its operating system yet"
-			}
-			continue
-		}
-		isUp := func(pl *api.BlueprintPlacement) bool { return pl.Module == mod.name && pl.State == api.PlacementPlaced }
-		if !n.anyPlacement(isUp) {
-			if image := n.input.InitrdOnlyImage; image != "" {
-				return "it needs " + mod.name + ", and its image " + image + " cannot apply declarations"
-			}
-			return mod.name + " is not up yet"
-		}
-	}
-	return ""
 }
 
 // placePinned plans the modules that are pinned to specific nodes.
@@ -581,6 +513,9 @@ func (p *plan) repinWait(mod *moduleState, old placementRef) string {
 func (p *plan) placePinnedOnNode(mod *moduleState, i int, existing []placementRef) {
 	n := &p.nodes[i]
 	if !p.anyPlacement(existing, isNotGone) {
+		if p.awaitNewNode(mod, n) {
+			return
+		}
 		if reason := cmp.Or(p.misfitReason(n, mod.desired), n.staleDataReason(mod.name)); reason != nil {
 			mod.refused = true
 			p.reportRefusal(subject{node: n.planned.ID, module: mod.name},

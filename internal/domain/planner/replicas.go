@@ -336,9 +336,9 @@ func (s *replicaSet) addReplica(old *api.BlueprintPlacement, reason string) *api
 	return created
 }
 
-// finishMoves removes each departing replica whose replacement is verified. For a module that must
-// not run twice and has no live move, the replacement cannot start first, so it is enough that the
-// replacement has been assigned a node that responds.
+// finishMoves removes each departing replica whose replacement is verified, or that need not wait for
+// that (see leavesFirst). For a module that must not run twice and has no live move, the replacement cannot
+// start first, so it is enough that the replacement has been assigned a node that responds.
 func (s *replicaSet) finishMoves() {
 	p := s.p
 	s.mod.replaced = s.countReplaced()
@@ -358,21 +358,31 @@ func (s *replicaSet) finishMoves() {
 			s.yieldToDrain(d, r)
 			continue
 		}
-		if reason := s.replacementWait(d, r); reason != "" && !s.isBrokenMember(d) {
+		if reason := s.replacementWait(d, r); reason != "" && !s.leavesFirst(d) {
+			if n.isToDrain() && n.isForced() && pl.Declared() {
+				// It keeps its place, so that an uncordon brings it back if the replacement never comes up.
+				s.yieldToDrain(d, r)
+				continue
+			}
 			s.markMoving(d.placementRef)
 			p.reportWait(n.subjectOf(pl), staysUntilReplacementUp,
 				pl.Name, n.title(), replacement.Name, destination.title(), reason)
 			continue
 		}
+		awaitsHandOver := s.hasMoveResources(replacement) && replacement.Declared() && s.isArriving(r)
 		if reason := s.removeDeparting(d, replacement.Name+" on "+destination.title()+" replaces it"); reason != "" {
 			s.markMoving(d.placementRef)
 			p.reportWait(n.subjectOf(pl), departureWaits, pl.Name, n.title(), reason)
+		} else if awaitsHandOver {
+			// A new replica takes its place. That one starts with the ordinary resources, after a confirmed stop.
+			p.stopPlacement(forDiscard, r, pl.Name+" has left before it could hand over")
 		}
 	}
 }
 
-// yieldToDrain cancels the move of a replica on a draining node, whose replacement r cannot run until a
-// drain has ended. A drain does not stop a moving replica, so the two could otherwise wait for each other.
+// yieldToDrain cancels the move of a replica on a draining node, because a drain does not stop a moving
+// replica. It is for a drain that must not wait for replacement r: the drain is forced, or r cannot run until
+// another drain has ended, so that the two could wait for each other.
 func (s *replicaSet) yieldToDrain(d departingReplica, r placementRef) {
 	n, pl := s.p.resolve(d.placementRef)
 	_, replacement := s.p.resolve(r)
@@ -426,18 +436,25 @@ func (s *replicaSet) removeDeparting(d departingReplica, detail string) string {
 	if d.reason == oldVersion {
 		cause = forSurge
 	}
+	if d.reason == labelsLost && s.mod.isForced() {
+		cause = forUnselect
+	}
 	return s.p.stopPlacement(cause, d.placementRef, d.reason.String()+", and "+detail)
 }
 
-// removeUnreplaced removes a departing replica that needs no replacement because enough
-// others remain.
+// removeUnreplaced removes a departing replica that has no replacement, if enough others remain or it
+// need not wait for one.
 func (s *replicaSet) removeUnreplaced(d departingReplica) {
 	n, pl := s.p.resolve(d.placementRef)
 	needsReplacement := !d.isSurplus && len(s.staying) < s.mod.desired.Place.Replicas
 	if needsReplacement && !s.leavesWithoutSpare(d) {
 		return // addMissing reported why it has no replacement
 	}
-	if reason := s.removeDeparting(d, "enough replicas remain"); reason != "" {
+	detail := "enough replicas remain"
+	if needsReplacement {
+		detail = "it does not wait for a replacement"
+	}
+	if reason := s.removeDeparting(d, detail); reason != "" {
 		s.p.reportWait(n.subjectOf(pl), departureWaits, pl.Name, n.title(), reason)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/blueprint"
 )
 
 // strandedAfter is how long the node of a replacement that may be running must be silent before the move
@@ -72,18 +73,37 @@ func (s *replicaSet) replaceDeparting(d *departingReplica) {
 	}
 }
 
+// leavesFirst reports whether a departing replica leaves although its replacement is not up. That wait
+// protects the replica's clients, so it does not apply to a replica that serves nobody, or after an operator's
+// override. requestStop still protects the replica's data, and startBlocker still needs its confirmed stop.
+func (s *replicaSet) leavesFirst(d departingReplica) bool {
+	n, pl := s.p.resolve(d.placementRef)
+	switch {
+	case d.reason == oldVersion:
+		return false // the new version may be at fault, and then this replica is the one to keep
+	case d.reason == nodeRemoved && n.isForced(), d.reason == labelsLost && s.mod.isForced():
+		return true
+	case s.p.isProtected(s.mod, pl):
+		return d.reason != nodeDrained && s.isBrokenMember(d)
+	case d.reason == nodeDrained && n.isForced() && s.hasMoveResources(pl):
+		return true // if it stopped in place, its replacement would wait for the hand-over
+	case pl.IsSuspended():
+		return d.reason != nodeDrained && !blueprint.MayRun(pl) // a stopped replica is not in the way of a drain
+	}
+	return n.isKnownDown(d.at)
+}
+
+// isKnownDown reports whether the node's connected agent has found that its placement at the given index does not serve.
+func (n *node) isKnownDown(at int) bool { return n.isUnhealthy(at) && !n.isDoubtful(at) }
+
 // isBrokenMember reports whether a departing replica is a cluster member that is known to be down, while
 // enough other members are up. Such a replica leaves without waiting for its replacement, because a
 // cluster may admit no new member until the broken one has been taken out. The checks of its data still apply.
 func (s *replicaSet) isBrokenMember(d departingReplica) bool {
-	if d.reason == oldVersion || d.reason == nodeDrained {
-		return false // no operator has asked for this member to go for good
-	}
 	n, pl := s.p.resolve(d.placementRef)
 	m := s.p.versionOf(pl)
 	isMember := m.Evacuates() || m.Commands().Forget != nil
-	isDown := n.isUnhealthy(d.at) && !n.isDoubtful(d.at)
-	if !isMember || !isDown {
+	if !isMember || !n.isKnownDown(d.at) {
 		return false
 	}
 	if pl.Unverified != nil && s.p.verificationFailure(m, n, d.at) == "" {
@@ -93,21 +113,24 @@ func (s *replicaSet) isBrokenMember(d departingReplica) bool {
 }
 
 // leavesWithoutSpare reports whether a departing replica leaves even if no node can take a replacement.
-// Otherwise a node with a broken member could not be removed in order to be added again.
+// Otherwise a node with a broken member could not be removed in order to be added again. In a drain, such a
+// replica stops in place instead.
 func (s *replicaSet) leavesWithoutSpare(d departingReplica) bool {
-	isHardwareRemoved := d.reason == nodeRemoved || d.reason == diskRemoved
-	return isHardwareRemoved && s.isBrokenMember(d)
+	isHardwareRemoved := d.reason == nodeRemoved || d.reason == diskRemoved || d.reason == transientDiskRemoved
+	return isHardwareRemoved && s.leavesFirst(d)
 }
 
 // reportUnmoved reports a departing replica for which no other node has room. That is only a note if
 // its node is being drained and the replica can stop in place instead. Otherwise it is a refusal.
 func (s *replicaSet) reportUnmoved(d *departingReplica) {
-	if s.leavesWithoutSpare(*d) {
+	n, pl := s.p.resolve(d.placementRef)
+	needsCopy := s.p.isProtected(s.mod, pl) && !s.isBrokenMember(*d) // the lack of room may be why its data cannot leave
+	if s.leavesWithoutSpare(*d) && !needsCopy {
 		return
 	}
-	n, pl := s.p.resolve(d.placementRef)
 	shortage := s.chooser.explainShortage()
-	stopsInPlace := pl.IsSuspended() || s.mod.pace().Minimum < s.mod.desired.Place.Replicas
+	skipsBudget := pl.IsSuspended() || n.isKnownDown(d.at) || n.isForced()
+	stopsInPlace := skipsBudget || s.mod.pace().Minimum < s.mod.desired.Place.Replicas
 	if d.reason == nodeDrained && stopsInPlace {
 		s.p.reportNote(n.subjectOf(pl).because(api.PlanStopsInPlace), stopsInPlaceForDrain, pl.Name, n.title(), shortage)
 		forecast(s.p.report.Notes, willStopInPlace, pl.Name, s.p.drainPurpose(n))

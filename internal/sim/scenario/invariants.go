@@ -29,6 +29,7 @@ type invariants struct {
 	faults       map[string]fault          // by placement ID: its latest fault
 	lastActivity time.Time                 // time of the last change that could justify a new plan
 	names        map[string]string         // by placement or rollout ID, for the transcript
+	moving       map[string]bool           // the IDs of the placements that are moving in the latest target
 	disks        diskInvariants
 	safety       safetyInvariants
 	outcomes     outcomeInvariants
@@ -184,6 +185,7 @@ func (b *invariants) checkTarget(w *simulation) {
 	b.outcomes.trackDeferred(w, target)
 	w.checkData(target)
 	w.checkRolloutNodes(target)
+	b.checkNewMoves(w, target)
 	for i := range target.Nodes {
 		b.recordDecisions(w, target, &target.Nodes[i])
 		for _, p := range target.Nodes[i].Placements {

@@ -32,9 +32,12 @@ type drain struct {
 	requestedAt time.Time
 	decided     bool // the target has stopped the node's placements
 	forced      bool
+	overridden  bool // an operator has forced it; forced is also set after a restore of the database
 	exempt      bool // the node was disconnected when the target stopped its placements, so it does not use the budget
 	done        bool // the node has stopped its placements
 	quiesced    bool // the control plane has recorded the node as quiesced
+
+	ended []string // the placements that the target has ended on the node
 }
 
 // A removal is an operator's request to remove a node gracefully. Replicas move off the
@@ -102,6 +105,9 @@ func (b *invariants) recordDecisions(w *simulation, target *api.Blueprint, n *ap
 	for i := range n.Placements {
 		pl := &n.Placements[i]
 		stopped = stopped || pl.IsSuspendedAfterStart()
+		if d := m.drain; d != nil && pl.HasEnded() && !slices.Contains(d.ended, pl.ID) {
+			d.ended = append(d.ended, pl.ID)
+		}
 		// This is the newest generation that starts, changes or stops the placement.
 		generation := max(pl.Since, pl.AsOf)
 		if _, pending := m.decisions[pl.ID]; !pending && generation > m.generation {
@@ -287,10 +293,10 @@ func (p *process) isEndedForRemoval() bool {
 // planner may therefore start one set of canary placements on failing nodes and another on healthy
 // nodes, so the two sets are counted separately.
 //
-// Two kinds of placement do not count, because the planner replaces them with a new canary: a
-// placement whose node is being removed, and a placement that a drain stopped while its module had no
-// earlier version. When the drained node resumes, the defective version is the only one that this
-// placement can run.
+// Three kinds of placement do not count, because the planner replaces them with a new canary: a
+// placement whose node is being removed, a replica that the planner has ended on a draining node, and a
+// placement that a drain stopped while its module had no earlier version. When the drained node resumes,
+// the defective version is the only one that this last placement can run.
 func (b *invariants) checkCanary(p *process) {
 	w := p.m.w
 	v := w.versions[p.image]
@@ -302,7 +308,8 @@ func (b *invariants) checkCanary(p *process) {
 	}
 	var nodes []string
 	for _, other := range w.processesOf(p.module) {
-		replaced := other.isEndedForRemoval() || slices.Contains(v.drained, other.placement)
+		hasLeftForDrain := other.m.drain != nil && slices.Contains(other.m.drain.ended, other.placement)
+		replaced := hasLeftForDrain || other.isEndedForRemoval() || slices.Contains(v.drained, other.placement)
 		if other.image == p.image && other.onFailingNode == p.onFailingNode && !replaced {
 			nodes = append(nodes, other.m.name)
 		}

@@ -200,8 +200,9 @@ func (w *simulation) endReview() {
 	// The stops, drains and removals that were decided during the recovery stay exempt from the budget.
 	for _, m := range w.machines {
 		clear(m.decisions)
-		if m.drain != nil && m.drain.decided {
-			m.drain.forced = true
+		if d := m.drain; d != nil {
+			d.forced = d.forced || d.decided
+			d.overridden = false // the restored database may have lost the override
 		}
 		if m.removal != nil {
 			m.removal.exempt = true

@@ -278,7 +278,7 @@ func (m *machine) setPolicy(event string) error {
 			return err
 		}
 		if m.drain != nil {
-			m.drain.forced = true
+			m.drain.forced, m.drain.overridden = true, true
 		}
 		return nil
 	}

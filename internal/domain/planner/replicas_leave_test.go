@@ -1,0 +1,193 @@
+package planner_test
+
+import (
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/planner"
+)
+
+// breakEverywhere makes every placement of app on the given nodes fail as soon as it is planned, until the fleet is at rest.
+func (f *fleet) breakEverywhere(ids ...string) {
+	for range 12 {
+		for _, id := range ids {
+			if pl := f.on("app", id); pl != nil {
+				f.hosts[id].unhealthy[pl.ID] = "it crashed"
+			}
+		}
+		f.deploy()
+		f.plan()
+	}
+}
+
+func (f *fleet) expectState(id string, want api.NodeState) {
+	f.t.Helper()
+	if got := f.node(id).State; got != want {
+		f.t.Fatalf("%s is %s, want %s:\n%s", id, got, want, f.lastReport())
+	}
+}
+
+func TestWaitForReplacement(t *testing.T) {
+	const (
+		two       = `"place":{"replicas":2}`
+		drain     = api.PolicyQuiesce
+		remove    = api.PolicyGracefulRemove
+		waits     = api.NodeInService
+		drained   = api.NodeQuiesced
+		removed   = api.NodeDecommissioned
+		down      = "it crashed"
+		onlyCopy  = `"place":{"replicas":1},"moves":"surge"` + holdsData
+		exclusive = `"place":{"replicas":1}`
+	)
+	for _, c := range []struct {
+		name   string
+		fields string
+		nodes  int // the last of three cannot run the module
+		policy api.NodePolicy
+		forced bool
+		fault  string // of the replica on n1
+		want   api.NodeState
+	}{
+		{"a healthy replica holds a drain", two, 3, drain, false, "", waits},
+		{"a healthy replica holds a removal", two, 3, remove, false, "", waits},
+		{"a replica that may still serve holds a drain", two, 3, drain, false, applyFailed, waits},
+		{"a down replica leaves for a drain", two, 3, drain, false, down, drained},
+		{"a down replica leaves for a removal", two, 3, remove, false, down, removed},
+		{"a down replica needs no spare node", two, 2, remove, false, down, removed},
+		{"a down singleton needs no spare node", exclusive, 1, remove, false, down, removed},
+		{"a down replica with data stays", two + holdsData, 3, remove, false, down, waits},
+		{"forced drain", two, 3, drain, true, "", drained},
+		{"forced removal", two, 3, remove, true, "", removed},
+		{"forced removal without a spare node", two, 2, remove, true, "", removed},
+		{"forced removal of data that has a copy", two + holdsData, 3, remove, true, "", removed},
+		{"forced removal keeps the only copy", onlyCopy, 1, remove, true, "", waits},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			f := appFleet(t, c.nodes, "a", c.fields)
+			f.hosts["n1"].unhealthy[f.on("app", "n1").ID] = c.fault
+			f.deploy()
+			f.node("n1").Policy, f.node("n1").Forced = c.policy, c.forced
+			if c.nodes == 3 {
+				f.breakEverywhere("n3")
+			}
+			f.converge()
+			f.expectState("n1", c.want)
+		})
+	}
+}
+
+func TestUncordonUndoesAForcedDrainWhoseReplacementFails(t *testing.T) {
+	f := appFleet(t, 3, "a", `"place":{"replicas":2}`)
+	f.node("n1").Policy, f.node("n1").Forced = api.PolicyQuiesce, true
+	f.breakEverywhere("n3")
+	f.expectOn("app", "n2", "n3")
+
+	f.node("n1").Policy, f.node("n1").Forced = api.PolicyInService, false
+	f.converge()
+	f.expectOn("app", "n1", "n2")
+}
+
+func TestForcedDrainStopsAMovingReplicaWithData(t *testing.T) {
+	f := appFleet(t, 3, "a", `"place":{"replicas":2,"where":{"role":"app"}}`+holdsData)
+	f.node("n1").Labels = nil
+	f.breakEverywhere("n3")
+	f.node("n1").Policy, f.node("n1").Forced = api.PolicyQuiesce, true
+	f.converge()
+	f.expectState("n1", api.NodeQuiesced)
+	if pl := f.on("app", "n1"); pl == nil || !pl.IsSuspended() {
+		t.Errorf("the replica on n1 is %+v, want it stopped with its data", pl)
+	}
+}
+
+func TestForcedRolloutWaitsForNoReplacement(t *testing.T) {
+	f := appFleet(t, 3, "a", `"place":{"replicas":2}`)
+	f.node("n1").Labels = nil
+	f.want(appModule(2, "a", `"place":{"replicas":2,"where":{"role":"app"}}`))
+	f.breakEverywhere("n3")
+	f.expectOn("app", "n1", "n2", "n3")
+
+	f.target.Rollouts[len(f.target.Rollouts)-1].Forced = true
+	f.converge()
+	f.expectOn("app", "n2", "n3")
+}
+
+func TestStoppedReplicaWithoutDataHoldsNoRemoval(t *testing.T) {
+	f := appFleet(t, 3, "a", threeReplicas)
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.converge()
+	f.node("n1").Policy = api.PolicyGracefulRemove
+	f.converge()
+	f.expectState("n1", api.NodeDecommissioned)
+}
+
+func TestExclusiveReplicaThatLeavesFirstNeedsAConfirmedStop(t *testing.T) {
+	const live = `,"moves":"live","hand_over":{"leaving":[{"service":{"name":"send"}}],"arriving":[{"service":{"name":"receive"}}]}`
+	for name, moves := range map[string]string{"restart": "", "live": live} {
+		for cause, forced := range map[string]bool{"down": false, "forced": true} {
+			t.Run(name+"/"+cause, func(t *testing.T) {
+				f := appFleet(t, 2, "a", `"place":{"replicas":1}`+moves)
+				old := f.on("app", "n1").ID
+				if !forced {
+					f.breakApp("n1")
+					f.deploy()
+				}
+				f.hosts["n1"].stuck[old] = true
+				f.node("n1").Policy, f.node("n1").Forced = api.PolicyQuiesce, forced
+				f.converge()
+				f.expectOn("app")
+
+				f.hosts["n1"].stuck[old] = false
+				f.converge()
+				f.expectOn("app", "n2")
+				f.expectState("n1", api.NodeQuiesced)
+			})
+		}
+	}
+}
+
+func TestRolloutWaitsForInitializingNodes(t *testing.T) {
+	for name, place := range map[string]string{
+		"each node": `"place":{"each_node":true,"where":{"role":"app"}}`,
+		"each disk": `"place":{"each_disk":true,"where":{"role":"app"}}`,
+		"pinned":    `"place":{"pinned":["n1","n2"]}`,
+	} {
+		for wait, hold := range map[string]func(*planner.Node){
+			"first boot": func(n *planner.Node) { n.FirstBootWait = "cloud-init is running" },
+			"quorum":     func(n *planner.Node) { n.QuorumWait = "it has not joined a quorum" },
+		} {
+			t.Run(name+"/"+wait, func(t *testing.T) {
+				f := newFleet(t)
+				f.add("n1", 1, "role=app")
+				hold(f.add("n2", 1, "role=app"))
+				hold(f.add("other", 1, ""))
+				f.want(appModule(1, "a", place))
+				f.converge()
+				f.expectRollout(api.RolloutProgressing)
+				if r := f.appRollout(); r.Verified != 1 || r.Total != 2 {
+					t.Errorf("the rollout shows %d/%d, want 1/2", r.Verified, r.Total)
+				}
+
+				f.node("n2").FirstBootWait, f.node("n2").QuorumWait = "", ""
+				f.converge()
+				f.expectOn("app", "n1", "n2")
+				f.expectRollout(api.RolloutCompleted)
+			})
+		}
+	}
+}
+
+func TestRolloutDefersANewNodeThatIsDisconnected(t *testing.T) {
+	f := newFleet(t)
+	f.add("n1", 0, "").Seen = nil
+	f.switchOff("n1")
+	f.want(appModule(1, "a", eachNode))
+	f.converge()
+	f.expectRollout(api.RolloutProgressing)
+
+	f.add("n2", 0, "")
+	f.converge()
+	f.expectRollout(api.RolloutCompleted)
+	if got := f.appRollout().Deferred; len(got) != 1 || got[0] != "n1" {
+		t.Errorf("the rollout defers %v, want n1", got)
+	}
+}
