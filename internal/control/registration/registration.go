@@ -251,6 +251,11 @@ func FactoryReset(t *store.Tx, m *store.Machine, restartMethod api.RestartMethod
 	if err != nil {
 		return err
 	}
+	_, target, err := t.Store.FindTargetBlueprint(t)
+	if err != nil {
+		return err
+	}
+	blockers.ExcuseStoppedReplicas(target, m.Node.ID)
 	f := lifecycle.Facts{}
 	blockers.SetFacts(lifecycle.FactoryReset, &f)
 	// The enrollment image must be set and exist; otherwise the reset machine would

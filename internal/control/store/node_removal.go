@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -65,6 +66,26 @@ func (h *RemovalBlockers) LoadForNode(from db.Querier, nodeID string) (err error
 	}
 	h.Moves, err = db.OrEmpty(db.Select[api.Move](from, unfinishedMovesQuery, nodeID))
 	return err
+}
+
+// ExcuseStoppedReplicas removes from h what a factory reset of the node need not wait for: the replicas that
+// are known to be stopped and hold no data, and the moves away from the node. The planner replaces such a
+// replica after the reset, and a replica that has yet to leave blocks the reset by itself.
+func (h *RemovalBlockers) ExcuseStoppedReplicas(target *api.Blueprint, nodeID string) {
+	n := blueprint.FindNode(target, nodeID)
+	if n == nil {
+		return
+	}
+	excused := map[string]bool{} // by placement ID
+	for at := range n.Placements {
+		p := &n.Placements[at]
+		isStopped := p.IsSuspended() && !blueprint.MayRun(p)
+		if m := blueprint.VersionIn(target, p); isStopped && m != nil {
+			excused[p.ID] = m.Movable()
+		}
+	}
+	h.Placements = slices.DeleteFunc(h.Placements, func(p api.Placement) bool { return excused[p.ID] })
+	h.Moves = slices.DeleteFunc(h.Moves, func(m api.Move) bool { return m.From == nodeID })
 }
 
 // serviceNames returns the names of the service placements that are in one of the given

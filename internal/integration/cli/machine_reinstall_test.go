@@ -46,3 +46,15 @@ func TestReinstallLeadsToFactoryReset(t *testing.T) {
 	f.Expect(cmdutil.ExitUsage, "", "reinstall web1", "did you mean machine factory-reset")
 	f.Expect(cmdutil.ExitUsage, "", "machine reinstall web1", "did you mean factory-reset")
 }
+
+func TestResetNeedsNoSpareNodeForAStoppedReplica(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	const cache = "module: cache\nplace: {replicas: 2, minimum: 1}\nresources:\n- service: {name: cache}\n"
+	const reset = "machine factory-reset web1 --yes --serial SIM00001"
+	f.Succeed("module add " + f.WriteFile("cache.yaml", cache) + clitest.Wait)
+	f.Expect(cmdutil.ExitConflict, "", reset, "still has placements")
+	f.Succeed("machine drain web1 --yes" + clitest.Wait)
+	f.Succeed(reset, "awaiting setup again")
+	f.Eventually("rollout plan", "cache has 1/2 replicas")
+}
