@@ -175,6 +175,12 @@ func SetUpSite(t testing.TB, s *Fixture) {
 	Must[api.BootPolicy](t)(s.At(StartTime, Ada).SetBootPolicy(t.Context(), SitePolicy()))
 }
 
+// PausePlanning lets the drain of an empty node finish without the planner, which a Fixture does not run.
+func PausePlanning(t testing.TB, s *Fixture) {
+	t.Helper()
+	Must[api.BlueprintTarget](t)(s.At(StartTime, Ada).SetPlanning(t.Context(), api.PlanningChange{Reason: "the test runs no planner"}))
+}
+
 // AddBooter adds a booter that serves the given networks.
 func AddBooter(t testing.TB, s *Fixture, name string, networks ...string) {
 	t.Helper()

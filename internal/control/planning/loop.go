@@ -278,7 +278,7 @@ func (p *planLoop) refreshLinks(state *FleetState) (same bool) {
 		p.links[i] = linkState{disconnected: true}
 		if n.Link != nil {
 			p.links[i] = linkState{
-				disconnected: !n.Link.Linked,
+				disconnected: !state.Nodes[i].isConnected(now),
 				unconfirmed:  n.Link.Unconfirmed,
 				generation:   n.Link.CurrentGeneration,
 			}

@@ -109,6 +109,7 @@ type FleetNode struct {
 	Held            bool      // its agent keeps a declaration that the database lost
 	Unchecked       bool      // its agent has not reported since the database was restored to an earlier state
 	FaultySince     time.Time // when its oldest unacknowledged critical condition began, or zero
+	SeenOff         time.Time // when its BMC last reported the machine as off, or zero; see isConnected
 	ReportedState
 
 	Reboot          RebootState
@@ -248,9 +249,9 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 		return err
 	}
 	state.Planned = state.Blueprint != nil || len(state.Modules) > 0
-	// Even without modules, the planner is needed to remove a disk, to drain a member of a trust quorum, or
+	// Even without modules, the planner is needed to remove a disk, to drain a node, or
 	// to verify a node's own resources.
-	for _, q := range []*db.Query{anyLeavingDiskQuery, store.AnyDrainingMemberQuery, anyOwnChangeQuery} {
+	for _, q := range []*db.Query{anyLeavingDiskQuery, store.AnyDrainingNodeQuery, anyOwnChangeQuery} {
 		if state.Planned {
 			break
 		}
@@ -289,6 +290,9 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 		return err
 	}
 	state.Nodes = f.nodes.clone(f.overwrites)
+	if err := loadSeenOff(r, state.Nodes, f.nodes.indexByID); err != nil {
+		return err
+	}
 	return loadExceptions(r, state.Nodes, f.nodes.indexByID)
 }
 

@@ -77,7 +77,7 @@ func (f *FleetReader) buildInputIn(
 			State:         node.State,
 			Labels:        node.Labels,
 			Reservoir:     node.Reservoir,
-			Disconnected:  node.Link == nil || !node.Link.Linked,
+			Disconnected:  !node.isConnected(now),
 			Held:          node.Held,
 			Paused:        node.Pause != nil,
 			Unchecked:     node.Unchecked,
@@ -281,7 +281,7 @@ func observedState(node *FleetNode, now time.Time) planner.Observed {
 	}
 	if node.Link != nil {
 		observed.CurrentGeneration, observed.RestartedAt = node.Link.CurrentGeneration, node.Link.RestartedAt
-		if node.Link.Linked { // the planner has its own rules for a disconnected node
+		if node.isConnected(now) { // the planner has its own rules for a disconnected node
 			observed.Unknown = api.WhyHealthIsUnknown(node.Link, node.Health)
 		}
 	}

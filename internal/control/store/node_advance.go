@@ -9,7 +9,13 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var anyDesiredModuleQuery = db.Define("modules/any-desired", `SELECT 1 FROM modules WHERE desired LIMIT 1`)
+var (
+	anyDesiredModuleQuery = db.Define("modules/any-desired", `SELECT 1 FROM modules WHERE desired LIMIT 1`)
+	// AnyDrainingNodeQuery selects a row if a node is being drained. A drain needs the planner's consent even
+	// if there are no modules, because of the disruption budget and the node's trust quorum.
+	AnyDrainingNodeQuery = db.Define("nodes/any-draining", `
+SELECT 1 FROM nodes WHERE state <> 'decommissioned' AND policy = 'quiesce' AND state <> 'quiesced' LIMIT 1`)
+)
 
 // TargetShare holds what the target blueprint says about one node, and whether the planner is active.
 type TargetShare struct {
@@ -27,8 +33,8 @@ func (s *Store) TargetShares(from db.Querier) (shareOf func(nodeID string) Targe
 	}
 	planned := b != nil
 	// If there is no target blueprint yet, the planner is about to create one if any module is to be
-	// deployed, or any member of a trust quorum is draining.
-	for _, q := range []*db.Query{anyDesiredModuleQuery, AnyDrainingMemberQuery} {
+	// deployed, or any node is draining.
+	for _, q := range []*db.Query{anyDesiredModuleQuery, AnyDrainingNodeQuery} {
 		if planned {
 			break
 		}

@@ -29,10 +29,6 @@ var (
 UPDATE quorums SET rev = rev + 1, due = TRUE WHERE name = (SELECT quorum FROM quorum_members WHERE node_id = $1)`)
 	standingQuery   = db.Define("quorum-members/standing", `SELECT quorum, standing FROM quorum_members WHERE node_id = $1`)
 	awaitsJoinQuery = db.Define("quorum-members/awaited", `SELECT 1 FROM nodes WHERE node_id = $1 AND `+AwaitsQuorumSQL)
-	// AnyDrainingMemberQuery selects a row if a member of a trust quorum is being drained. Such a drain
-	// needs the planner's consent even if there are no modules.
-	AnyDrainingMemberQuery = db.Define("quorum-members/draining", `
-SELECT 1 FROM quorum_members m WHERE m.standing = 'member' AND (SELECT n.policy FROM nodes n WHERE n.node_id = m.node_id) = 'quiesce' LIMIT 1`)
 	// replaceInstallationKeyQuery replaces a key only if its stored value is still $3, so that it never
 	// overwrites a key that another replica has just stored.
 	replaceInstallationKeyQuery = db.Define("installation-keys/replace", `

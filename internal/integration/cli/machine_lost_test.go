@@ -32,6 +32,7 @@ func TestNodeIsDisconnectedHowTo(t *testing.T) {
 	f.Expect(cmdutil.ExitConflict, "", "machine logs web1", "its agent has been disconnected")
 	f.Succeed("machine show web1", `SIM00001-1 .* unknown`)
 	f.Succeed("module ls", `mail .* 0 \(down\)`)
+	f.Succeed("machine drain web1 --dry-run", "its node is disconnected") // the planner knows it too
 	f.Succeed("machine explain web1", `(?s)machine power on web1\n.*wait: .*machine expunge web1 .*machine approve SERIAL`)
 	f.Expect(cmdutil.ExitUsage, "", "machine ls --status quiesced", "use drained, or the selector state=quiesced")
 	for _, step := range clitest.ConsoleSteps(clitest.ReadPage(t, "how-to/node-is-disconnected.md")) {

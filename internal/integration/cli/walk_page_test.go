@@ -23,6 +23,7 @@ var (
 	anyCount   = regexp.MustCompile(`\b\d+ (entries)|(entry|to) \d+\b`)
 	booters    = regexp.MustCompile(`confirmed by \d of \d booters?.*`)
 	anyLoad    = regexp.MustCompile(`\nload  .*\ncpu .*\nmemory .*\nfilesystems .*\nuptime .*\n`) // absent until the agent's first poll
+	anyTarget  = regexp.MustCompile(`(?m)^(target +)\d+ `)                                        // how many plans a drain takes depends on timing
 	anyKey     = regexp.MustCompile(`(?m)(^key +|by key:)\w+`)
 	busLost    = regexp.MustCompile(`(?m)^12:00:00 .*the machine disconnected from the boot bus: .*\n`)
 	cellBreak  = regexp.MustCompile(` {2,}`)
@@ -59,6 +60,7 @@ func (w *walk) normalize(out string) string {
 	out = anyLeft.ReplaceAllStringFunc(out, func(left string) string { return anyMinutes.ReplaceAllString(left, "a while") })
 	out = anyReview.ReplaceAllString(out, "--confirm 9f86d081884c7d65")
 	out = anyHash.ReplaceAllString(out, "…")
+	out = anyTarget.ReplaceAllString(out, "${1}N ")
 	out = anyCount.ReplaceAllStringFunc(out, func(s string) string { return regexp.MustCompile(`\d+`).ReplaceAllString(s, "N") })
 	out = booters.ReplaceAllString(out, "confirmed by 1 of 1 booter")
 	return realign(out)

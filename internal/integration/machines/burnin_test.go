@@ -44,6 +44,7 @@ func inService(t *testing.T, s *Fixture, n int) *subject {
 
 func drained(t *testing.T, s *Fixture, n int) *subject {
 	m := inService(t, s, n)
+	PausePlanning(t, s)
 	m.transition(lifecycle.Quiesce)
 	s.MustExpire(t, m.now)
 	return m

@@ -14,6 +14,7 @@ import (
 func TestAdvanceNodesInBatches(t *testing.T) {
 	s := NewFixture(t, SQLiteURL(t))
 	SetUpSite(t, s)
+	PausePlanning(t, s)
 	const n = 12
 	var ids []string
 	for i := 1; i <= n; i++ {

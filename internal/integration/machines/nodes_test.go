@@ -15,6 +15,7 @@ func TestNodeTransitions(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		ctx := t.Context()
 		SetUpSite(t, s)
+		PausePlanning(t, s)
 		b := MachineNo(1)
 		k := SetUpNode(t, s, b, StartTime)
 		_, m := LoadMachine(t, s, b.UUID)

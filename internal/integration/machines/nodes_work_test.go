@@ -40,6 +40,7 @@ func newWorkbench(t *testing.T, awaitsSetup bool) *workbench {
 		ExerciseLink(t, s, w.node)
 		w.ReportDisks(0, DiskInSlot("sdw", "FREE1"), DiskInSlot("sdx", "FREE2"), DiskInSlot("sdy", "USED1"), DiskInSlot("sdz", "USED2"))
 		MustSucceed(t, errors.Join(ErrorOf(w.Adopt(0, "USED1")), ErrorOf(w.Adopt(0, "USED2"))))
+		PausePlanning(t, s)
 		MustSucceed(t, ErrorOf(s.At(w.Now, Ada).TransitionNode(w.ctx, w.node, lifecycle.Quiesce)))
 		s.MustExpire(t, w.Now)
 	}

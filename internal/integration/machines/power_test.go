@@ -217,6 +217,7 @@ func TestRunningPowerActionIsCheckedAgain(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		ctx, n := t.Context(), 0
 		SetUpSite(t, s)
+		PausePlanning(t, s)
 		for want, change := range map[string]func(uuid, node string) error{
 			"canceled": func(uuid, _ string) error {
 				return ErrorOf(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{uuid}, Ownership: api.SharedMachine}))
@@ -243,6 +244,7 @@ func TestRunningPowerActionIsCheckedAgain(t *testing.T) {
 func TestPowerOffNeedsDrainOrForce(t *testing.T) {
 	s, ctx := NewFixture(t, SQLiteURL(t)), t.Context()
 	SetUpSite(t, s)
+	PausePlanning(t, s)
 	uuid, node := poweredNode(t, s, 1)
 	off := api.PowerRequest{Machines: []string{uuid}, Action: api.PowerActionOff}
 	WantCode(t, requestPower(t, s, off), api.CodeConflict)

@@ -188,6 +188,7 @@ func TestReboot(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		ctx := t.Context()
 		SetUpSite(t, s)
+		PausePlanning(t, s)
 		SetUpNode(t, s, MachineNo(1), StartTime)
 		node := Must[api.Registration](t)(s.Registration.Registration(ctx, MachineNo(1).UUID)).NodeID
 		ExerciseLink(t, s, node)
@@ -286,6 +287,7 @@ func TestRemovalCancelsDrainedReboot(t *testing.T) {
 			ctx := t.Context()
 			s := NewFixture(t, SQLiteURL(t))
 			SetUpSite(t, s)
+			PausePlanning(t, s)
 			SetUpNode(t, s, MachineNo(1), StartTime)
 			node := Must[api.Registration](t)(s.Registration.Registration(ctx, MachineNo(1).UUID)).NodeID
 			ExerciseLink(t, s, node)
