@@ -24,7 +24,9 @@ func machineExpunge(a *cmdutil.App) *cobra.Command {
 		Long: `Immediately and permanently remove a failed, lost or stolen node. Its key is revoked,
 its boot records are no longer served, its disks are expunged and its placements are
 lost. A tombstone blocks the machine from registering until an operator readmits it.
-Until then, a fleet-owned machine is kept powered off. This cannot be undone.
+Until then, a fleet-owned machine is kept powered off; its BMC cuts the power without a
+shutdown. On any machine, the services that muster started stop, including host
+configuration such as a firewall. This cannot be undone.
 
 Expunge does not wait for other schedulers' claims. To remove a working node, use
 "muster machine remove".

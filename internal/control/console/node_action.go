@@ -273,7 +273,8 @@ var nodeActions = []machineAction{
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text = "For a failed, lost or stolen machine. " +
 				"Its key is revoked at once, its disks are expunged and its placements are lost. " +
-				"A fleet-owned machine is powered off. This cannot be undone."
+				"The services that muster started on it stop, including host configuration such as a firewall. " +
+				"A fleet-owned machine is powered off, without a shutdown if it has a BMC. This cannot be undone."
 			d.Submit = "Expunge the machine"
 			reason := d.auditReason(true)
 			erase, err := offerMachineErasure(d, m, reason.text)
@@ -520,7 +521,7 @@ func overrideFields(d *dialog) (o api.Override) {
 	if d.request.may(api.ActNodeChange) {
 		o.Force = d.checkbox(field{
 			Name:     "force",
-			Label:    "Emergency: ignore the disruption budget and module minimums",
+			Label:    "Emergency: ignore the disruption budget and module minimums, and wait for no replacement",
 			Advanced: true,
 		}, false)
 	}

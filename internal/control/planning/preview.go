@@ -51,8 +51,7 @@ func (s *Service) Preview(ctx context.Context, w planner.WhatIf) (d planner.Chan
 		targeted = nil
 	}
 	if w.Event == lifecycle.Expunge {
-		// Correct the planner's warning that a node is still alive, using what the node's BMC reports.
-		if err := s.correctAlive(ctx, targeted); err != nil {
+		if err := s.addPowerOffs(ctx, targeted); err != nil {
 			return d, err
 		}
 		if err := s.addExposures(ctx, targeted); err != nil {

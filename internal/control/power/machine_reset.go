@@ -58,7 +58,7 @@ func (op Operations) ResetMachine(ctx context.Context, serverUUID string, restar
 		return reset, err
 	}
 	// If this is a dry run, tell the planner which change to preview.
-	core.Assume(ctx, planner.WhatIf{Event: lifecycle.FactoryReset, Machines: []string{uuid}})
+	core.Assume(ctx, planner.WhatIf{Event: lifecycle.FactoryReset, Machines: []string{uuid}, Restart: restart})
 	if err := op.by.Require(api.ActPower, "restart a machine"); err != nil {
 		return reset, err
 	}

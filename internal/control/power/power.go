@@ -17,7 +17,6 @@ import (
 var (
 	bmcList            = db.DefineList(&db.List{Name: "bmcs/page", Key: []db.Key{db.TextKey("bmc_id")}, Select: store.SelectBMCs})
 	expectedPowerQuery = db.Define("bmcs/expected", `SELECT `+store.ExpectedColumns+` FROM expected_machines WHERE expected_id = $1`)
-	ownershipQuery     = db.Define("ownership/get", `SELECT COALESCE(`+store.OwnershipOf("$1")+`, 'shared')`)
 	PutOwnershipQuery  = db.Define("ownership/put", `
 INSERT INTO machine_ownership (server_uuid, ownership) VALUES ($1, $2) ON CONFLICT (server_uuid) DO UPDATE SET ownership = $2`)
 )
@@ -303,7 +302,7 @@ const ActionSetOwnership = "set_ownership"
 
 // FindOwnership returns whether a machine is fleet-owned or shared. An unknown machine counts as shared.
 func FindOwnership(from db.Querier, uuid string) (o api.Ownership, err error) {
-	_, err = from.Get(ownershipQuery, []any{uuid}, &o)
+	_, err = from.Get(store.OwnershipQuery, []any{uuid}, &o)
 	return o, err
 }
 

@@ -22,6 +22,9 @@ func OwnershipOf(uuid string) string {
  (SELECT CASE r.enrollment_method WHEN 'netboot' THEN 'fleet' ELSE 'shared' END FROM registrations r WHERE r.server_uuid = ` + uuid + `))`
 }
 
+// OwnershipQuery selects the api.Ownership of the machine with the given UUID. An unknown machine counts as shared.
+var OwnershipQuery = db.Define("ownership/get", `SELECT COALESCE(`+OwnershipOf("$1")+`, 'shared')`)
+
 // SelectBMCs selects the columns that ScanBMC reads. The hostname is empty for a machine whose name
 // now belongs to another machine's node.
 var SelectBMCs = `SELECT bmc_id, server_uuid, expected_id, document, sealed, state, observed_at, error, failures, operation, due_at, leased_until,

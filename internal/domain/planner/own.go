@@ -140,8 +140,14 @@ func (c *change) addOwnEffects(entry *api.NodeImpact, n *Node) {
 		} else {
 			entry.Kept = own.Running()
 		}
-	case WhatIfCutPower, lifecycle.Expunge, lifecycle.FactoryReset:
+	case WhatIfCutPower, lifecycle.Expunge:
 		entry.Stopped = own.Running()
+	case lifecycle.FactoryReset:
+		if c.Restart != "" {
+			entry.Stopped = own.Running()
+		} else {
+			entry.Kept = own.Running()
+		}
 	case lifecycle.Quiesce, lifecycle.Disable, lifecycle.Delete:
 		entry.Kept = own.Running()
 	}

@@ -47,7 +47,7 @@ func TestOwnResourcesInPreviews(t *testing.T) {
 		planner.WhatIfReboot:   {"restarts" + both},
 		planner.WhatIfCutPower: {"stops" + both},
 		"expunge":              {"stops" + both, lost},
-		"factory_reset":        {"stops" + both, lost},
+		"factory_reset":        {"keeps running" + both, lost},
 		"graceful_remove":      {"removes disk:/srv/d", "keeps data in disk:/srv/d"},
 	} {
 		got := strings.Join(describePreview(t, ownDiskFleet(t), planner.WhatIf{Event: event, Nodes: []string{"n1"}}), "\n")

@@ -524,6 +524,7 @@ func (c *change) describeNodes(impacts []api.Impact) api.ImpactPreview {
 		isConnected := (&node{input: n}).isApprovedAndConnected()
 		entry := api.NodeImpact{ID: n.ID, Name: n.shortName(), Alive: isConnected && c.Event == lifecycle.Expunge}
 		c.addOwnEffects(&entry, n)
+		entry.Other = append(entry.Other, c.describeLoss(n)...)
 		p.Nodes = append(p.Nodes, entry)
 	}
 	if names := c.unpacedReaders(); len(names) > 0 {

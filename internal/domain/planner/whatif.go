@@ -30,6 +30,7 @@ type WhatIf struct {
 	RemoveModules   []string
 	Force           bool              // the event overrides the disruption budget
 	ConfirmOff      bool              // the operator asserts that the expunged nodes are powered off
+	Restart         api.RestartMethod // for a factory reset: how the machine is restarted, or "" if it is not
 	Image           string            // for WhatIfReboot: the name of an image to reboot into
 	Patch           *api.Patch        // for WhatIfReboot: set if the nodes also install package updates
 	Window          *api.WindowStatus // set if the change replaces the maintenance windows
@@ -83,13 +84,14 @@ func Merge(all []WhatIf) (w WhatIf, err error) {
 	type kind struct {
 		event                                      api.Event
 		request                                    api.PlacementRequest
+		restart                                    api.RestartMethod
 		force, confirmOff                          bool
 		hostname, image, provider, secret, release string
 	}
 	var common kind
 	for _, other := range all {
 		otherKind := kind{
-			other.Event, other.Request, other.Force, other.ConfirmOff,
+			other.Event, other.Request, other.Restart, other.Force, other.ConfirmOff,
 			other.Hostname, other.Image, other.Provider, other.Secret, other.Release,
 		}
 		common = cmp.Or(common, otherKind)
@@ -115,7 +117,7 @@ func Merge(all []WhatIf) (w WhatIf, err error) {
 		}
 		maps.Copy(w.Values, other.Values)
 	}
-	w.Event, w.Request = common.event, common.request
+	w.Event, w.Request, w.Restart = common.event, common.request, common.restart
 	w.Force, w.ConfirmOff = common.force, common.confirmOff
 	w.Hostname, w.Image = common.hostname, common.image
 	w.Provider, w.Secret = common.provider, common.secret

@@ -40,8 +40,12 @@ func TestDialogsShowTheImpact(t *testing.T) {
 		}
 	}
 
-	// A request that would be refused has no impact.
 	confirmFirstBMC(t, f, v, one.ID)
+	if got := textOf(v.get(expunge).element("dialog-preview")); !strings.Contains(got, "its BMC cuts the power") {
+		t.Errorf("the preview of an expunge does not say that it cuts the power:\n%s", got)
+	}
+
+	// A request that would be refused has no impact.
 	powerOff := "/actions/power-off?id=" + one.ID
 	for _, path := range []string{powerOff, "/actions/factory-reset?id=" + one.ID} {
 		if refused := v.get(path); textOf(refused.element("dialog-blocked")) == "" || strings.Contains(textOf(refused.root), "Copies left") {
