@@ -47,7 +47,8 @@ has on_drain: stop. Undo with uncordon.`,
 // addForceFlag adds --force to c, and makes it require --reason. c must be annotated with
 // trait.Disruptive, because that annotation gives a command its --reason flag.
 func addForceFlag(c *cobra.Command, o *api.Override) {
-	c.Flags().BoolVar(&o.Force, "force", false, "emergency override: ignore the disruption budget and module minimums, and wait for no replacement; requires --reason")
+	c.Flags().BoolVar(&o.Force, "force", false,
+		"emergency override: ignore the disruption budget and module minimums, and wait for no replacement; requires --reason")
 	c.PreRunE = func(c *cobra.Command, _ []string) error {
 		o.Reason = c.Flag("reason").Value.String()
 		if o.Force && o.Reason == "" {
