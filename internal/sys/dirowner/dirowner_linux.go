@@ -24,14 +24,21 @@ func Check(dir string) error {
 	if err := checkPath(named); err != nil {
 		return err
 	}
-	resolved, err := filepath.EvalSymlinks(named)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
+	resolved, err := resolveLinks(named)
 	if err != nil {
 		return err
 	}
 	return checkPath(resolved)
+}
+
+// resolveLinks is like filepath.EvalSymlinks for an absolute path whose last elements need not exist yet.
+func resolveLinks(path string) (string, error) {
+	resolved, err := filepath.EvalSymlinks(path)
+	if !errors.Is(err, fs.ErrNotExist) {
+		return resolved, err
+	}
+	parent, err := resolveLinks(filepath.Dir(path))
+	return filepath.Join(parent, filepath.Base(path)), err
 }
 
 // checkPath checks each element of an absolute path.

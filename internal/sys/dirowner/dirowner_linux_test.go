@@ -42,6 +42,7 @@ func TestCheck(t *testing.T) {
 		"below a writable one":    {newDir(t, 0, 0, 0o777) + "/new", "other accounts can write"},
 		"below another's":         {foreign + "/new", "belongs to user 4321"},
 		"a link to another's":     {own + "/link", "belongs to user 4321"},
+		"new, below such a link":  {own + "/link/new/state", "belongs to user 4321"},
 		"another's link to one's": {sticky + "/planted", "belongs to user 4321"},
 	} {
 		err := MkdirAll(c.dir, 0o755)
