@@ -73,6 +73,10 @@ func Build(ctx context.Context, o Options) (string, error) {
 	if err := o.validateAndDefault(); err != nil {
 		return "", err
 	}
+	// The directory is created only after minutes of work. Its default name is not known yet, so any name will do.
+	if err := dirowner.Check(cmp.Or(o.Out, o.Name, "unnamed")); err != nil {
+		return "", err
+	}
 	logf := func(format string, args ...any) { fmt.Fprintf(o.Progress, format+"\n", args...) }
 	if err := o.checkSources(ctx, logf); err != nil {
 		return "", err

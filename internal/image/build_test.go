@@ -173,6 +173,30 @@ func TestBuildReportsAptErrors(t *testing.T) {
 	}
 }
 
+func TestBuildRefusesAnUnsafeDirectoryAtOnce(t *testing.T) {
+	if runtime.GOOS != "linux" || os.Geteuid() != 0 {
+		t.Skip("needs root on Linux")
+	}
+	host, shared := staticHost(t), t.TempDir()
+	if err := os.Chmod(shared, 0o777); err != nil {
+		t.Fatal(err)
+	}
+	t.Chdir(shared)
+	bin := t.TempDir()
+	for _, name := range []string{"apt-get", "apt-cache", "dpkg-deb"} { // a build that goes on fails in another way
+		if err := os.WriteFile(filepath.Join(bin, name), []byte("#!/bin/sh\nexit 100\n"), 0o755); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Setenv("PATH", bin)
+	for _, out := range []string{filepath.Join(shared, "out"), ""} {
+		_, err := Build(t.Context(), Options{Host: host, InitrdOnly: true, Cache: t.TempDir(), Out: out})
+		if err == nil || !strings.Contains(err.Error(), "other accounts can write") {
+			t.Errorf("directory %q: %v", out, err)
+		}
+	}
+}
+
 func TestBuildValidatesOptions(t *testing.T) {
 	for want, o := range map[string]Options{
 		"architecture":           {Arches: []string{"sparc"}},
