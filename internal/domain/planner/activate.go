@@ -95,6 +95,10 @@ func (p *plan) awaitNewNode(mod *moduleState, n *node) bool {
 	if n.input.isDrainedOrRemoved() || n.ineligibleReason(m) == nil {
 		return false
 	}
+	// A rollout does not wait for a cordon or a pause of a node in service either.
+	if n.input.Paused || n.input.Policy == api.PolicyNoProvision && !ignoresCordon(m) {
+		return false
+	}
 	// Until the agent has described its operating system, only the labels can rule the node out.
 	matches := module.Selects(m.Place.Where, n.input.Labels)
 	if s := n.seen(); s != nil && s.Profile.Arch != "" {
@@ -107,4 +111,10 @@ func (p *plan) awaitNewNode(mod *moduleState, n *node) bool {
 	reason := "its node is initializing: " + cmp.Or(p.initializationWait(n), "it is about to enter service")
 	p.reportWait(subject{node: n.planned.ID, module: mod.name}, pendingOnNode, mod.name, n.title(), reason)
 	return true
+}
+
+// ignoresCordon reports whether a cordoned node still gets new placements of m.
+func ignoresCordon(m *module.Module) bool {
+	kind := kindOf(m)
+	return kind == api.PlacementBase || kind == api.PlacementPerDisk || m.RunsWhileDrained()
 }

@@ -88,7 +88,7 @@ func (n *node) eligibility(m *module.Module) (reason rejection, deferred bool) {
 	case api.PolicyInService:
 		accepts = true
 	case api.PolicyNoProvision:
-		accepts = isEarly || configuresHost
+		accepts = ignoresCordon(m)
 		deferred = true
 		// n.avoided marks a node with a critical hardware condition, but avoidFaulty does not set it on
 		// cordoned nodes. So check for such a condition here.

@@ -176,6 +176,26 @@ func TestRolloutWaitsForInitializingNodes(t *testing.T) {
 	}
 }
 
+func TestRolloutDoesNotWaitForANewNodeThatIsSetAside(t *testing.T) {
+	for name, setAside := range map[string]func(*planner.Node){
+		"cordoned": func(n *planner.Node) { n.Policy = api.PolicyNoProvision },
+		"paused":   func(n *planner.Node) { n.Paused = true },
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFleet(t)
+			f.add("n1", 0, "")
+			f.add("n2", 0, "").QuorumWait = "it has not joined a quorum"
+			f.want(appModule(1, "a", eachNode+stopsOnDrain))
+			f.converge()
+			f.expectRollout(api.RolloutProgressing)
+
+			setAside(f.node("n2"))
+			f.converge()
+			f.expectRollout(api.RolloutCompleted)
+		})
+	}
+}
+
 func TestRolloutDefersANewNodeThatIsDisconnected(t *testing.T) {
 	f := newFleet(t)
 	f.add("n1", 0, "").Seen = nil
