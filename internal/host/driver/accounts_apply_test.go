@@ -254,10 +254,10 @@ func testRevokedKeyInSecondFile(h *testHost) {
 	h.expectLogins("pia", "one two")
 }
 
-// The container lacks the module for LDAP, so that source is unavailable, as it is when its server is down.
+// The module for LDAP is an empty file, so that source is unavailable, as it is when its server is down.
 func testDirectoryIsDown(h *testHost) {
 	h.Apply(`{user: {name: quinn}}`, "changed created")
-	hosttest.Sh(h.T, `sed -i.before -E 's/^(passwd|group):.*/& ldap/' /etc/nsswitch.conf`)
+	hosttest.Sh(h.T, `sed -i.before -E 's/^(passwd|group):.*/& ldap/' /etc/nsswitch.conf; touch /usr/lib/libnss_ldap.so.2`)
 	const declared, refused = `{user: {name: quinn, shell: /bin/bash}}, {user: {name: rita}}, {group: {name: staff2}}`, `"ldap" does not answer`
 	h.Apply(declared, "changed updated", refused, refused)
 	h.expectOutput("getent passwd rita; getent group rita staff2", "")

@@ -22,12 +22,13 @@ type Driver struct {
 	declared      []resource.Resource   // the resources being applied, which Expect sets
 	revoked       []resource.Revocation // the access that declarations have taken away, which Expect sets
 	etcDir        string                // the directory of nsswitch.conf
+	libraryDirs   []string              // patterns for the directories of the modules that nsswitch.conf names
 	sshdDir       string                // the directory of sshd's configuration
 }
 
 // New returns a driver. The argument originals names the directory for backups of SSH keys.
 func New(originals string, users, groups *passwd.Cache) *Driver {
-	return &Driver{users: users, groups: groups, originals: originals, etcDir: "/etc", sshdDir: "/etc/ssh"}
+	return &Driver{users: users, groups: groups, originals: originals, etcDir: "/etc", libraryDirs: libraryDirs, sshdDir: "/etc/ssh"}
 }
 
 // Expect sets the declaration that is about to be applied.

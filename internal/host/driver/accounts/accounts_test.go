@@ -36,7 +36,8 @@ func TestAccountOfDirectoryServiceIsNotAbsent(t *testing.T) {
 }
 
 func TestSSSDCountsOnlyOnceItIsConfigured(t *testing.T) {
-	d := &Driver{etcDir: t.TempDir()}
+	d := &Driver{etcDir: t.TempDir(), libraryDirs: []string{t.TempDir()}}
+	hosttest.Sh(t, "cd "+d.libraryDirs[0]+"; touch libnss_sss.so.2 libnss_ldap.so.2 libnss_nis.so.2")
 	hosttest.Sh(t, "cd "+d.etcDir+`; printf 'passwd: sss files [NOTFOUND=continue] ldap systemd # nis\ngroup: winbind\n' >nsswitch.conf`)
 	if got, want := d.directorySources("passwd"), []string{"ldap"}; !slices.Equal(got, want) {
 		t.Errorf("without sssd.conf, the sources are %q, want %q", got, want)
@@ -44,6 +45,15 @@ func TestSSSDCountsOnlyOnceItIsConfigured(t *testing.T) {
 	hosttest.Sh(t, "cd "+d.etcDir+"; mkdir sssd; echo '[sssd]' >sssd/sssd.conf")
 	if got, want := d.directorySources("passwd"), []string{"sss", "ldap"}; !slices.Equal(got, want) {
 		t.Errorf("with sssd.conf, the sources are %q, want %q", got, want)
+	}
+}
+
+func TestSourceCountsOnlyIfItsModuleIsInstalled(t *testing.T) {
+	d := &Driver{etcDir: t.TempDir(), libraryDirs: []string{t.TempDir() + "/*"}}
+	hosttest.Sh(t, "cd "+d.etcDir+"; echo 'passwd: files nis winbind' >nsswitch.conf")
+	hosttest.Sh(t, "cd "+strings.TrimSuffix(d.libraryDirs[0], "*")+"; mkdir arch; touch arch/libnss_winbind.so.2")
+	if got, want := d.directorySources("passwd"), []string{"winbind"}; !slices.Equal(got, want) {
+		t.Errorf("the sources are %q, want %q", got, want)
 	}
 }
 

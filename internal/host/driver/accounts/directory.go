@@ -67,7 +67,19 @@ func (d *Driver) directorySources(database string) (sources []string) {
 			sources = strings.Fields(list)
 		}
 	}
-	return slices.DeleteFunc(sources, func(source string) bool { return !slices.Contains(directories, source) })
+	return slices.DeleteFunc(sources, func(source string) bool { return !slices.Contains(directories, source) || !d.hasNSSModule(source) })
+}
+
+// libraryDirs has patterns for the directories in which distributions install the modules of the name service switch.
+var libraryDirs = []string{"/lib*", "/lib/*-linux-*", "/usr/lib*", "/usr/lib/*-linux-*", "/usr/local/lib*"}
+
+// hasNSSModule reports whether the module for a source of accounts is installed. Without it, the source is only
+// a leftover in nsswitch.conf: it never answers, and has no account that could be hidden.
+func (d *Driver) hasNSSModule(source string) bool {
+	return slices.ContainsFunc(d.libraryDirs, func(dir string) bool {
+		found, _ := filepath.Glob(dir + "/libnss_" + source + ".so.2") // the pattern is valid
+		return len(found) > 0
+	})
 }
 
 // answers reports whether a source of accounts is available. getent exits with the same status for a
