@@ -72,6 +72,16 @@ func (s *Service) Preview(ctx context.Context, w planner.WhatIf) (d planner.Chan
 			d.Impact.Afterwards = append(d.Impact.Afterwards, paused)
 		}
 	}
+	if w.NeedsPlanner() {
+		recovery, err := s.History.Current(ctx)
+		if err != nil {
+			return d, err
+		}
+		if recovery.Active {
+			d.Impact.Blocked = append(d.Impact.Blocked,
+				"the control plane is in recovery mode, so the planner changes nothing until an admin resumes; see muster admin recovery show")
+		}
+	}
 	return d, nil
 }
 
