@@ -2,7 +2,7 @@ package api
 
 import "slices"
 
-// RequirementName names something that the installation of a cloud image depends on.
+// RequirementName names something that the installation of a cloud image, or a node's turn in a rollout, depends on.
 type RequirementName string
 
 const (
@@ -26,8 +26,8 @@ const (
 	RequirementUnchecked RequirementState = "unchecked"
 )
 
-// A Requirement is one item of the checklist in the plan for installing a cloud image. A plan can
-// list a requirement as not met only if the fault can be repaired after the installation. If the
+// A Requirement is one item of the checklist in a TurnCheck, or in the plan for installing a cloud image.
+// A plan can list a requirement as not met only if the fault can be repaired after the installation. If the
 // repair would need a second installation, the plan is refused instead.
 type Requirement struct {
 	Name  RequirementName  `json:"name"`
@@ -42,7 +42,7 @@ type Requirement struct {
 // the order in which Checked, AddFault and AddUnchecked are called.
 type Requirements []Requirement
 
-// NewRequirements returns all requirements, each in the state RequirementUnchecked.
+// NewRequirements returns all requirements of an installation, each in the state RequirementUnchecked.
 func NewRequirements() (all Requirements) {
 	for _, name := range []RequirementName{
 		RequireBootLoader, RequireSystemDisk, RequireDiskController, RequireOtherDisks, RequireNICDrivers,

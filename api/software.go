@@ -101,7 +101,7 @@ type SoftwareSummary struct {
 	Kernel    string `json:"kernel,omitempty"` // release of the running kernel, as from uname -r
 	// Manager is apt, dnf, pacman or apk. Updates are checked only with apt and dnf.
 	Manager string `json:"manager,omitempty"`
-	BootID  string `json:"boot_id,omitempty"` // the boot that Kernel and RebootReasons describe
+	BootID  string `json:"boot_id,omitempty"` // the boot in which the node was read
 
 	// ListDigest is the hash of the node's PackageList. Software.Summarize computes it, and the four
 	// counts below, from that list.
@@ -144,6 +144,18 @@ const (
 	UnattendedUpgrades = "unattended-upgrades"
 	DnfAutomatic       = "dnf-automatic"
 )
+
+// InBoot returns s if it describes the boot with the given ID, or if either boot is unknown. Otherwise it returns
+// the summary of a node that has reported nothing, because a boot can change the kernel and the whole root file system.
+func (s *SoftwareSummary) InBoot(bootID string) *SoftwareSummary {
+	if s == nil || !IsOtherBoot(s.BootID, bootID) {
+		return s
+	}
+	return &SoftwareSummary{}
+}
+
+// IsOtherBoot reports whether two boot IDs are both known, and differ.
+func IsOtherBoot(a, b string) bool { return a != "" && b != "" && a != b }
 
 // NeedsReboot reports whether installed software takes effect only after a reboot.
 func (s SoftwareSummary) NeedsReboot() bool { return len(s.RebootReasons) > 0 }

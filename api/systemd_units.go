@@ -28,6 +28,8 @@ type Services struct {
 	Installed []string `json:"installed,omitempty"`
 	// Declared has the units that the node's current declaration says must be running.
 	Declared []string `json:"declared,omitempty"`
+	// Leftovers is part of this report because the preview of a reboot or patch asks for a fresh one.
+	Leftovers Leftovers `json:"leftovers,omitzero"`
 }
 
 // A RunningService is a service that has a running process, or a oneshot service that stays active

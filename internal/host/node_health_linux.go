@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/host/driver/packages"
 	"muster.internal/internal/host/driver/systemd"
 	"muster.internal/internal/host/nodeclient"
 )
@@ -35,6 +36,9 @@ func (n *linuxNode) Guest(name, placement string) *resource.GuestStatus {
 type serviceWatch struct {
 	declared map[string]bool // the declared units, and whether each is kept running
 	dueAt    time.Duration   // time since boot of the next reading
+
+	oldKernels packages.OldKernels
+	oldRoots   *[]string // nil until they have been read; only a boot adds one
 }
 
 func (n *linuxNode) Services() *api.Services {
@@ -43,5 +47,7 @@ func (n *linuxNode) Services() *api.Services {
 		return nil
 	}
 	n.services.dueAt = up + nodeclient.InventoryInterval
-	return new(systemd.Survey(n.ctx, n.services.declared))
+	services := systemd.Survey(n.ctx, n.services.declared)
+	services.Leftovers = n.findLeftovers()
+	return &services
 }

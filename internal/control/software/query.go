@@ -15,8 +15,9 @@ import (
 )
 
 const selectSoftware = `
-SELECT n.node_id, n.hostname, COALESCE(m.reported_at, 0), COALESCE(m.document, '{}')
-FROM nodes n LEFT JOIN node_mirrors m ON m.node_id = n.node_id AND m.kind = 'software'`
+SELECT n.node_id, n.hostname, COALESCE(m.reported_at, 0), COALESCE(m.document, '{}'), COALESCE(l.boot_id, '')
+FROM nodes n LEFT JOIN node_links l ON l.node_id = n.node_id
+LEFT JOIN node_mirrors m ON m.node_id = n.node_id AND m.kind = 'software'`
 
 var (
 	nodeSoftwareQuery  = db.Define("software/get", selectSoftware+` WHERE n.node_id = $1`)
@@ -27,14 +28,17 @@ WHERE n.node_id > $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' 
 func scanSoftware(scan db.Scan) (s api.NodeSoftware, err error) {
 	var reportedAt int64
 	var summary []byte
-	if err := scan(&s.NodeID, &s.Hostname, &reportedAt, &summary); err != nil {
+	var bootID string
+	if err := scan(&s.NodeID, &s.Hostname, &reportedAt, &summary, &bootID); err != nil {
 		return s, err
 	}
 	if reportedAt == 0 {
 		return s, nil // the node has not reported its software
 	}
 	s.ReportedAt = db.FromMicros(reportedAt)
-	return s, json.Unmarshal(summary, &s.SoftwareSummary)
+	err = json.Unmarshal(summary, &s.SoftwareSummary)
+	s.SoftwareSummary = *s.InBoot(bootID)
+	return s, err
 }
 
 func (s *Service) NodeSoftware(ctx context.Context, nodeID string) (api.NodeSoftware, error) {

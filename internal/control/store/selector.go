@@ -16,7 +16,7 @@ var (
 	nodeAttributesQuery = db.Define("nodes/attributes", `
 SELECT n.node_id, n.server_uuid, n.labels, n.hostname, n.policy, n.state, COALESCE(r.state, ''), COALESCE(r.enrollment_method, ''),
  COALESCE(r.manufacturer, ''), COALESCE(r.product, ''), COALESCE(r.serial, ''), COALESCE(r.macs, '[]'), COALESCE(x.server_uuid, ''),
- COALESCE(l.image, ''), COALESCE(m.document, '{}')
+ COALESCE(l.image, ''), COALESCE(l.boot_id, ''), COALESCE(m.document, '{}')
 FROM nodes n LEFT JOIN registrations r ON r.server_uuid = n.server_uuid LEFT JOIN tombstones x ON x.server_uuid = n.server_uuid
  LEFT JOIN node_links l ON l.node_id = n.node_id
  LEFT JOIN node_mirrors m ON m.node_id = n.node_id AND m.kind = 'software' ORDER BY n.node_id`)
@@ -230,9 +230,9 @@ func findSelectableNodes(from db.Querier, selector string) (selectableNodes, err
 
 func scanSelectableNode(scan db.Scan) (*selectableNode, error) {
 	n := new(selectableNode)
-	var labels, hostname, tombstone, image, software string
+	var labels, hostname, tombstone, image, bootID, software string
 	err := scan(&n.NodeID, &n.ServerUUID, &labels, &hostname, &n.NodePolicy, &n.NodeState, &n.Registration, &n.EnrolledBy,
-		&n.Vendor, &n.Product, &n.Serial, &n.macs, &tombstone, &image, &software)
+		&n.Vendor, &n.Product, &n.Serial, &n.macs, &tombstone, &image, &bootID, &software)
 	if err != nil {
 		return nil, err
 	}
@@ -246,7 +246,7 @@ func scanSelectableNode(scan db.Scan) (*selectableNode, error) {
 		}
 		s := new(api.SoftwareSummary)
 		_ = json.Unmarshal([]byte(software), s) // after an error, selectors see an empty summary
-		return s
+		return s.InBoot(bootID)
 	})
 	if labels == "" {
 		return n, nil

@@ -6,7 +6,7 @@ import (
 	"muster.internal/api"
 )
 
-// RequirementName returns the name of a requirement of an installation, in words.
+// RequirementName returns the name of a requirement, in words.
 func RequirementName(name api.RequirementName) string {
 	return strings.NewReplacer("_", " ", "nic", "NIC").Replace(string(name))
 }

@@ -36,7 +36,7 @@ func PendingUpdates(s api.SoftwareSummary) string {
 // SoftwareProblems lists the reasons why a node's report on its software may be incomplete or outdated.
 func SoftwareProblems(s api.SoftwareSummary) (problems []string) {
 	if s.ListDigest == "" {
-		return []string{"its agent has not reported its software"}
+		return []string{"its agent has not reported its software since the node booted"}
 	}
 	if s.RefreshError != "" {
 		problems = append(problems, s.RefreshError)

@@ -80,14 +80,21 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 }
 
 // checkCanBoot adds an item for a node that could not boot again because its boot records tell the
-// booters not to answer it. Problems with booters have items of their own.
+// booters not to answer it, or that may not boot from its disks. Problems with booters have items of their own.
 func (f *fleetFacts) checkCanBoot(l *itemList, s *server) {
 	n := &s.node
-	o := f.forecast.Outlook(n, s.boots, f.Nodes[n.ID].LocalBoot, api.ImageRef{})
-	if o.Obstacle == boot.RecordNotServed {
-		node := newSubject("node "+CommandArgument(n.Hostname, n.ID), api.RefNode, n.ID)
-		l.add(api.AttentionCannotBoot, node, "cannot boot again: "+o.Reason, "boot explain "+cmp.Or(s.boot.MAC, n.ServerUUID))
+	local := f.Nodes[n.ID].LocalBoot
+	o := f.forecast.Outlook(n, s.boots, local, api.ImageRef{})
+	var message, command string
+	switch {
+	case o.Obstacle == boot.RecordNotServed:
+		message, command = "cannot boot again: "+o.Reason, "boot explain "+cmp.Or(s.boot.MAC, n.ServerUUID)
+	case valueOrZero(local).Problem != "":
+		message, command = "may not boot without a booter: "+local.Problem, "machine show "+CommandArgument(n.Hostname, n.ID)
+	default:
+		return
 	}
+	l.add(api.AttentionCannotBoot, newSubject("node "+CommandArgument(n.Hostname, n.ID), api.RefNode, n.ID), message, command)
 }
 
 // inFleet reports whether the server has a node that is neither decommissioned nor expunged.

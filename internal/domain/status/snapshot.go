@@ -236,7 +236,7 @@ func (f *fleetFacts) complete(e *entry, s *server) *entry {
 		running := valueOrZero(s.node.Link).Image.Digest
 		assigned := valueOrZero(cmp.Or(s.boot.AssignedImage, s.registration.AssignedImage)).Digest
 		e.imageDigests = [2]string{running, assigned}
-		e.setSoftware(f.Nodes[e.NodeID].Software)
+		e.setSoftware(f.Nodes[e.NodeID].Software.InBoot(valueOrZero(s.node.Link).BootID))
 		e.OS = f.Nodes[e.NodeID].OS
 		if e.Connected {
 			e.Load, e.HealthyPlacements = f.Nodes[e.NodeID].Load, h.Healthy

@@ -46,8 +46,8 @@ type RootPool interface {
 // Roots installs and mounts a node's root file systems.
 //
 // A node keeps one root file system on its storage pool for each image that it has
-// booted, named by the hash of the image's archive. They are never removed, because
-// they may hold undeclared data.
+// booted, named by the hash of the image's archive. Because they may hold undeclared
+// data, only an image upgrade whose preview has named them removes old ones.
 type Roots struct {
 	Pool RootPool
 	// VarDir is the mount point of the pool's file system zones/var, which holds the data that all root

@@ -176,9 +176,19 @@ func (b *btrfs) RootNames() (names []string, err error) {
 	return names, err
 }
 
+func (b *btrfs) removeRoot(name string) error {
+	const destroy = 0x5000940f // BTRFS_IOC_SNAP_DESTROY
+	return changeSubvolume("deleting", destroy, b.m.rootDir(name))
+}
+
 // createSubvolume creates a subvolume at path on a mounted btrfs file system.
 func createSubvolume(path string) error {
 	const create = 0x5000940e // BTRFS_IOC_SUBVOL_CREATE
+	return changeSubvolume("creating", create, path)
+}
+
+// changeSubvolume makes an ioctl call that takes a subvolume's name. action describes the call for the error.
+func changeSubvolume(action string, call uintptr, path string) error {
 	dir, name := filepath.Split(path)
 	d, err := os.Open(dir)
 	if err != nil {
@@ -190,8 +200,8 @@ func createSubvolume(path string) error {
 		name [4088]byte
 	}
 	copy(args.name[:], name)
-	if err := btrfsCall(d, create, unsafe.Pointer(&args)); err != nil {
-		return fmt.Errorf("creating subvolume %s: %w", name, err)
+	if err := btrfsCall(d, call, unsafe.Pointer(&args)); err != nil {
+		return fmt.Errorf("%s subvolume %s: %w", action, name, err)
 	}
 	return nil
 }

@@ -75,6 +75,8 @@ type poolDriver interface {
 	stamp(p api.SetupPlan) error
 	open(p agent.Pool) error
 	close(guid string) error
+	// removeRoot deletes a root file system in one step. It fails if that is in use, or contains other file systems.
+	removeRoot(name string) error
 	RootStore
 }
 

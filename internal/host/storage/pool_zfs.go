@@ -392,6 +392,11 @@ func (z *zfs) RootNames() (names []string, err error) {
 	return names, err
 }
 
+func (z *zfs) removeRoot(name string) error {
+	_, err := z.m.run("zfs", "destroy", api.PoolName+"/"+rootsName+"/"+name)
+	return err
+}
+
 func (z *zfs) isMounted(fs string) (bool, error) {
 	out, err := z.m.run("zfs", "get", "-H", "-o", "value", "mounted", fs)
 	return strings.TrimSpace(out) == "yes", err

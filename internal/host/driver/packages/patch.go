@@ -87,9 +87,6 @@ func (p *Driver) Patch(i api.PatchInstruction, d *resource.Declaration, image st
 		result.NeedsTurn, err = r.prepare()
 	case api.PatchInstall:
 		err = r.install()
-		if err == nil {
-			err = r.checkInitramfs(runningKernel())
-		}
 		result.Reboot = r.dueReboot()
 	case api.PatchVerify:
 		err = r.verifyReboot()
@@ -539,7 +536,7 @@ const (
 )
 
 func fullDiskError(operation string) error {
-	return fmt.Errorf("it cannot %s because a disk is full; free some space in /var, /usr or /boot, where old kernels stay until you remove them", operation)
+	return fmt.Errorf("it cannot %s because a disk is full; free some space in /var, /usr or /boot", operation)
 }
 
 // lackedSpace reports whether a command with the output out, or a file operation, failed for lack of space.

@@ -234,8 +234,11 @@ func (p *Driver) simulateDnfUpgrade(m *manager) (map[string]bool, error) {
 	return names, nil
 }
 
-// glob returns the paths below the root that match a valid pattern.
-func (p *Driver) glob(pattern string) []string {
-	paths, _ := filepath.Glob(filepath.Join(p.root, pattern))
+// glob returns the paths below the root that match one of the patterns, which must be valid.
+func (p *Driver) glob(patterns ...string) (paths []string) {
+	for _, pattern := range patterns {
+		matches, _ := filepath.Glob(filepath.Join(p.root, pattern))
+		paths = append(paths, matches...)
+	}
 	return paths
 }

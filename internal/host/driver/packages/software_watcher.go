@@ -156,16 +156,21 @@ func (w *Watcher) refreshIfDue(ctx context.Context, now time.Time) {
 
 // fingerprint returns a text that changes with the installed packages and the package lists.
 func (p *Driver) fingerprint() string {
-	text := []byte(p.name + ":")
-	if m, err := p.findManager(); err == nil {
-		for _, pattern := range slices.Concat(m.state, []string{refreshFile, "run/reboot-required"}) {
-			for _, path := range p.glob(pattern) {
-				// The path counts even if Stat fails, because systemd records state in dangling links.
-				text = fmt.Appendln(text, path)
-				if info, err := os.Stat(path); err == nil {
-					text = fmt.Appendln(text, info.Size(), info.ModTime().UnixNano())
-				}
-			}
+	m, err := p.findManager()
+	if err != nil {
+		return "no package manager"
+	}
+	return p.name + ":" + p.describeFiles(slices.Concat(m.state, []string{refreshFile, "run/reboot-required"})...)
+}
+
+// describeFiles returns a text that changes with the files that match the patterns.
+func (p *Driver) describeFiles(patterns ...string) string {
+	var text []byte
+	for _, path := range p.glob(patterns...) {
+		// The path counts even if Stat fails, because systemd records state in dangling links.
+		text = fmt.Appendln(text, path)
+		if info, err := os.Stat(path); err == nil {
+			text = fmt.Appendln(text, info.Size(), info.ModTime().UnixNano())
 		}
 	}
 	return string(text)

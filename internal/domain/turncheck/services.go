@@ -1,0 +1,71 @@
+package turncheck
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+)
+
+// These match the findings of "systemd-analyze verify" (systemd 252) that can keep a unit from starting. Its
+// other findings, such as an unknown setting, do not.
+var (
+	missingCommand = regexp.MustCompile(`(?m)^(\S+): Command (.+) is not executable: (.+)$`)
+	missingUnit    = regexp.MustCompile(`(?m)^(\S+): Failed to create \S+/start: (Unit (\S+) .+?)\.?$`)
+	badUnitFile    = regexp.MustCompile(`(?m)^Unit (\S+) has a bad unit file setting`)
+)
+
+// unsureStart matches the settings with which a service may find its program elsewhere than systemd-analyze
+// looks, or may be skipped without the program.
+var unsureStart = regexp.MustCompile(`(?m)^\s*(Root(Directory|Image)|Bind(ReadOnly)?Paths|(Mount|Extension)Images|ExtensionDirectories|` +
+	`ExecSearchPath|ExecCondition|ConditionFileIsExecutable)\s*=`)
+
+// StartedAtBoot returns the running services that a boot starts again. The others, such as transient units,
+// are among api.Services.Losses, about which a rollout asks separately.
+func StartedAtBoot(s api.Services) (names []string) {
+	for _, service := range s.Running {
+		if !service.Manual && strings.HasSuffix(service.Name, ".service") {
+			names = append(names, service.Name)
+		}
+	}
+	return names
+}
+
+// Services judges whether the named services could start again. findings is the output of "systemd-analyze
+// verify" for them. readUnit returns the text of a service's unit file and drop-ins, or "" if that is unknown.
+func (c *Check) Services(services []string, findings string, readUnit func(service string) string) {
+	const name = api.RequireServices
+	c.requirement(name)
+	find := func(finding *regexp.Regexp) [][]string {
+		isOfOtherUnit := func(match []string) bool { return !slices.Contains(services, match[1]) }
+		return slices.DeleteFunc(finding.FindAllStringSubmatch(findings, -1), isOfOtherUnit)
+	}
+	for _, match := range find(missingCommand) {
+		service, program, cause := match[1], match[2], match[3]
+		if mustRunToStart(readUnit(service), program) {
+			c.fault(name, service, "%s could not start again: %s: %s", service, program, cause)
+		} else {
+			c.Unchecked(name, "%s may not need %s to start: %s", service, program, cause)
+		}
+	}
+	for _, match := range find(missingUnit) {
+		service, cause, needed := match[1], match[2], match[3]
+		if strings.HasSuffix(needed, ".service") && !strings.Contains(needed, "@") {
+			c.fault(name, service, "%s could not start again: %s", service, cause)
+		} else { // a generator may create the unit at boot, and systemd-analyze runs none
+			c.Unchecked(name, "%s may not start again: %s", service, cause)
+		}
+	}
+	for _, match := range find(badUnitFile) {
+		c.fault(name, match[1], "%s could not start again: its unit file has a bad setting; see systemd-analyze verify %[1]s", match[1])
+	}
+}
+
+// mustRunToStart reports whether a service with this unit file certainly fails if the program is missing. It does
+// not if the program only reloads or stops it, or is in a directory that another unit fills at boot.
+func mustRunToStart(unit, program string) bool {
+	startsWithIt := regexp.MustCompile(`(?m)^\s*ExecStart(Pre|Post)?\s*=\s*[@:+!]*"?` + regexp.QuoteMeta(program) + `("|\s|$)`)
+	isVolatile := strings.HasPrefix(program, "/run/") || strings.HasPrefix(program, "/tmp/")
+	return startsWithIt.MatchString(unit) && !unsureStart.MatchString(unit) && !isVolatile
+}

@@ -1,0 +1,212 @@
+package turncheck
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/display"
+)
+
+const (
+	met       = api.RequirementMet
+	notMet    = api.RequirementNotMet
+	unchecked = api.RequirementUnchecked
+)
+
+// expect compares the state of the only requirement in c, and the names of its faults.
+func expect(t *testing.T, c Check, state api.RequirementState, unmet ...string) {
+	t.Helper()
+	if len(c.Requirements) != 1 {
+		t.Fatalf("got the requirements %+v, want one", c.Requirements)
+	}
+	if got := c.Requirements[0].State; got != state {
+		t.Errorf("got %s, want %s; the notes are %q", got, state, display.RequirementNotes(c.Requirements))
+	}
+	if !slices.Equal(c.Unmet, unmet) {
+		t.Errorf("got the faults %q, want %q", c.Unmet, unmet)
+	}
+}
+
+func TestKernel(t *testing.T) {
+	const old, next = "6.1.0-9-amd64", "6.1.0-10-amd64"
+	const oldEntry, nextEntry = "linux /vmlinuz-" + old + "\n", "linux /vmlinuz-" + next + "\n"
+	const nextFile = "/boot/initrd.img-" + next
+	updated := func(loader string) Kernels {
+		return Kernels{Running: old, Installed: []string{old, next}, Newest: next, Loader: loader}
+	}
+	current := func(loader string) Kernels {
+		return Kernels{Running: next, Installed: []string{old, next}, Newest: next, Loader: loader}
+	}
+	for _, tt := range []struct {
+		name    string
+		kernels Kernels
+		file    Initramfs
+		want    api.RequirementState
+		unmet   []string
+	}{
+		{"complete", updated(oldEntry + nextEntry), Initramfs{}, met, nil},
+		{"no entry", updated(oldEntry), Initramfs{}, notMet, []string{"boot-entry:" + next}},
+		{"damaged", updated(nextEntry), Initramfs{Damage: "cut off"}, notMet, []string{nextFile}},
+		{"missing for the new kernel", updated(nextEntry), Initramfs{Missing: true, IsUsual: true}, notMet, []string{nextFile}},
+		{"missing, but in the entry", current(nextEntry + "initrd /initrd.img-" + next), Initramfs{Missing: true}, notMet, []string{nextFile}},
+		{"the default is the older kernel", updated(oldEntry + `set default="gnulinux-` + old + `-advanced"`), Initramfs{Damage: "cut off"},
+			notMet, []string{"/boot/initrd.img-" + old}},
+		{"already booted once", current(nextEntry), Initramfs{HasBooted: true}, met, nil},
+
+		{"a container or an image", Kernels{Running: old, Newest: old}, Initramfs{Missing: true}, unchecked, nil},
+		{"the hypervisor supplies the kernel", Kernels{Running: "5.4", Newest: "5.4", Installed: []string{old}}, Initramfs{Missing: true}, unchecked, nil},
+		{"an unknown boot loader", updated(""), Initramfs{}, unchecked, nil},
+		{"a menu that names no release", updated("linux /vmlinuz"), Initramfs{}, unchecked, nil},
+		{"a default by number", updated(oldEntry + `set default="1>2"`), Initramfs{Damage: "cut off"}, unchecked, nil},
+		{"no kernel has an initramfs", updated(nextEntry), Initramfs{Missing: true}, unchecked, nil},
+		{"it runs without an initramfs", current(nextEntry), Initramfs{Missing: true, IsUsual: true}, unchecked, nil},
+		{"no lsinitramfs", updated(nextEntry), Initramfs{Unread: "not installed"}, unchecked, nil},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			var c Check
+			c.Kernel(tt.kernels, func(release string) Initramfs {
+				tt.file.Path = "/boot/initrd.img-" + release
+				return tt.file
+			})
+			expect(t, c, tt.want, tt.unmet...)
+		})
+	}
+}
+
+func TestOldKernels(t *testing.T) {
+	const grub = "if [ \"${next_entry}\" ] ; then\n set default=\"${next_entry}\"\n set next_entry=\nelse\n set default=\"%\"\nfi\n"
+	withDefault := func(entry string) string { return strings.Replace(grub, "%", entry, 1) }
+	for _, tt := range []struct{ name, running, loader, want string }{
+		{"the newest runs", "6.1.0-12", withDefault("0"), "6.1.0-1 6.1.0-9 6.1.0-10"},
+		{"an old one runs", "6.1.0-9", withDefault("0"), "6.1.0-1 6.1.0-10"},
+		{"an old one is the default", "6.1.0-12", withDefault("Advanced>Linux 6.1.0-10"), "6.1.0-1 6.1.0-9"},
+		{"an old one is saved", "6.1.0-12", withDefault("${saved_entry}") + "saved_entry=gnulinux-6.1.0-9-advanced", "6.1.0-1 6.1.0-10"},
+		{"the first entry is saved", "6.1.0-12", withDefault("${saved_entry}") + "saved_entry=gnulinux-simple-f00", "6.1.0-1 6.1.0-9 6.1.0-10"},
+		{"an old one boots once", "6.1.0-12", withDefault("0") + "next_entry=gnulinux-6.1.0-1-advanced", "6.1.0-9 6.1.0-10"},
+		{"systemd-boot has a default", "6.1.0-12", "default f00-6.1.0-9.conf", "6.1.0-1 6.1.0-10"},
+		{"the default is a number", "6.1.0-12", withDefault("1>4"), ""},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			installed := []string{"6.1.0-1", "6.1.0-10", "6.1.0-11", "6.1.0-12", "6.1.0-9", "6.1.0-12"}
+			k := Kernels{Running: tt.running, Installed: installed, Newest: "6.1.0-12", Loader: tt.loader}
+			if got := strings.Join(k.Old(), " "); got != tt.want {
+				t.Errorf("got %q, want %q", got, tt.want)
+			}
+		})
+	}
+}
+
+func TestRoom(t *testing.T) {
+	for _, tt := range []struct {
+		name string
+		room Room
+		want api.RequirementState
+	}{
+		{"enough", Room{Free: 150, Needed: 100, Margin: 50}, met},
+		{"too little", Room{Free: 99, Needed: 100}, notMet},
+		{"enough after a removal", Room{Free: 10, Freed: 90, Needed: 100}, met},
+		{"perhaps enough", Room{Free: 149, Needed: 100, Margin: 50}, unchecked},
+		{"not measured", Room{Needed: 100, Err: errors.New("no statfs")}, unchecked},
+		{"a root fits", RoomForRoot(Room{Free: 500}, 100, 0), met},
+		{"a root fits if the pool compresses it", RoomForRoot(Room{Free: 200}, 100, 0), unchecked},
+		{"a root does not fit", RoomForRoot(Room{Free: 199}, 100, 0), notMet},
+		{"a root may fit in place of an old one", RoomForRoot(Room{}, 100, 1), unchecked},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			var c Check
+			tt.room.Dir = "/boot"
+			c.Room(tt.room)
+			if tt.want == notMet {
+				expect(t, c, tt.want, "room:/boot")
+			} else {
+				expect(t, c, tt.want)
+			}
+		})
+	}
+}
+
+func TestFileSystems(t *testing.T) {
+	// findmnt 2.38 prints these.
+	const findings = `/srv
+   [E] unreachable on boot required target: No such file or directory
+   [E] unreachable on boot required source: UUID=0b0c
+/srv
+   [E] unreachable on boot required source: LABEL=old data
+/srv
+   [W] unreachable source: /dev/sdz9: No such file or directory
+   [W] cannot detect on-disk filesystem type (No such file or directory)
+/srv
+   [W] unreachable source: tank/srv: No such file or directory
+   [W] zfs seems unsupported by the current kernel
+`
+	for line, want := range map[string]api.RequirementState{
+		"UUID=0b0c /srv ext4 defaults 0 2":                      notMet,
+		`LABEL=old\040data /srv ext4`:                           notMet,
+		"/dev/sdz9 /srv xfs noatime":                            notMet,
+		"UUID=f00d /srv ext4 defaults 0 2":                      met, // only its mount point is missing
+		"# UUID=0b0c /srv ext4 defaults 0 2":                    met,
+		"UUID=0b0c /srv ext4 noatime,nofail":                    unchecked,
+		"UUID=0b0c /srv ext4 noauto":                            unchecked,
+		"UUID=0b0c /srv ext4 _netdev":                           unchecked,
+		"UUID=0b0c /srv ext4 x-systemd.automount":               unchecked,
+		"/dev/sdz9 /srv ext4 x-systemd.requires=attach.service": unchecked,
+		"UUID=0b0c none swap sw":                                unchecked,
+		"UUID=0b0c / ext4 defaults":                             unchecked, // in a container
+		"files:/export /srv nfs defaults":                       unchecked,
+		"tank/srv /srv zfs defaults":                            unchecked,
+		"garbage":                                               unchecked,
+	} {
+		t.Run(line, func(t *testing.T) {
+			var c Check
+			c.FileSystems(line+"\n", findings, true)
+			if want == notMet {
+				expect(t, c, want, "fstab:/srv")
+			} else {
+				expect(t, c, want)
+			}
+		})
+	}
+	var c Check
+	c.FileSystems("UUID=0b0c / ext4 defaults\n", findings, false)
+	expect(t, c, notMet, "fstab:/")
+}
+
+func TestServices(t *testing.T) {
+	// systemd-analyze 252 prints these.
+	const gone = "web.service: Command /srv/web is not executable: No such file or directory\n"
+	for _, tt := range []struct {
+		name, findings, unit string
+		want                 api.RequirementState
+	}{
+		{"its program is gone", gone, "ExecStart=/srv/web --port 80", notMet},
+		{"it needs a service that is gone", "web.service: Failed to create web.service/start: Unit db.service not found.\n", "", notMet},
+		{"its file is broken", "Unit web.service has a bad unit file setting.\n", "", notMet},
+		{"an unknown setting", "/etc/systemd/system/web.service:5: Unknown key 'Foo' in section [Service], ignoring.\n", "", met},
+		{"another unit is broken", strings.Replace(gone, "web.", "other.", 1), "ExecStart=/srv/web", met},
+		{"the program only reloads it", gone, "ExecStart=/srv/webd\nExecReload=/srv/web", unchecked},
+		{"it has its own root", gone, "RootDirectory=/jail\nExecStart=/srv/web", unchecked},
+		{"its program is made at boot", strings.Replace(gone, "/srv", "/run", 1), "ExecStart=/run/web", unchecked},
+		{"its file cannot be read", gone, "", unchecked},
+		{"it needs a generated unit", "web.service: Failed to create web.service/start: Unit srv.mount not found.\n", "", unchecked},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			var c Check
+			c.Services([]string{"web.service"}, tt.findings, func(string) string { return tt.unit })
+			if tt.want == notMet {
+				expect(t, c, tt.want, "web.service")
+			} else {
+				expect(t, c, tt.want)
+			}
+		})
+	}
+}
+
+func TestOnlyServicesThatABootStartsAreVerified(t *testing.T) {
+	running := []api.RunningService{{Name: "run-u7.service", Manual: true}, {Name: "srv.mount"}, {Name: "web.service"}}
+	if got, want := StartedAtBoot(api.Services{Running: running}), []string{"web.service"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
