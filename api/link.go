@@ -67,8 +67,11 @@ type LinkService interface {
 	LinkErasure(ctx context.Context, r ErasureReport) (ErasureReceipt, error)
 	// LinkBurnIn submits the progress or the result of a burn-in. A late or duplicate report is not an error.
 	LinkBurnIn(ctx context.Context, r BurnInReport) error
-	// LinkPatch submits the result of a PatchInstruction. A late or duplicate result is not an error.
-	LinkPatch(ctx context.Context, r PatchResult) error
+	// LinkPatch submits the package versions that the node has selected for an Order, before a poll reports
+	// the order's result. A late or duplicate call is not an error.
+	LinkPatch(ctx context.Context, v PatchVersions) error
+	// LinkPermission asks whether the node may run the package manager, or reboot, for an Order.
+	LinkPermission(ctx context.Context, r PermissionRequest) (Permission, error)
 	// LinkQuorum submits the state of the node's member of the trust quorum (the group of nodes
 	// that hold shares of the disk encryption secret), and returns what that member must do.
 	LinkQuorum(ctx context.Context, r QuorumReport) (QuorumAssignment, error)
@@ -182,9 +185,14 @@ var (
 	}
 	OpLinkPatch = &Operation{
 		Route: "POST /v1/link/patch", Actions: []Action{ActLink},
-		ID: "link-patch", Summary: "Report the result of a patch instruction",
+		ID: "link-patch", Summary: "Report the package versions that the node has selected for a patch",
 		Lenient: true,
-		Limits:  Limits{Body: DefaultBodyLimit, Queue: NodeQueue, Stores: "one result of each instruction, and its versions"},
+		Limits:  Limits{Body: DefaultBodyLimit, Queue: NodeQueue, Stores: "the first version of each package, for an order"},
+	}
+	OpLinkPermission = &Operation{
+		Route: "POST /v1/link/permission", Actions: []Action{ActLink},
+		ID: "link-permission", Summary: "Ask to take the step of an order that cannot be undone",
+		Lenient: true, Limits: Limits{Body: SmallBodyLimit, Stores: "one audit entry for each order"},
 	}
 	OpLinkQuorum = &Operation{
 		Route: "PUT /v1/link/quorum", Actions: []Action{ActLink},
@@ -249,7 +257,7 @@ type LinkPoll struct {
 	// muster did not boot the machine, which then gets no keys.
 	SSHKeysDigest string `json:"ssh_keys_digest,omitempty"`
 	// Busy marks a keepalive sent during a long apply, so that the node is not considered
-	// disconnected. The response comes at once, and has no work other than Logs and Quorum.
+	// disconnected. The response comes at once, and has no work other than Logs, Quorum and Orders.
 	Busy bool `json:"busy,omitempty"`
 	// Missed is set if the agent may have lost a response, because the agent has just started or
 	// its last poll was interrupted. Pending commands are then redelivered immediately.
@@ -261,8 +269,10 @@ type LinkPoll struct {
 	Erasing string `json:"erasing,omitempty"`
 	// BurnIn is the ID of the last BurnInOrder that the agent received.
 	BurnIn string `json:"burn_in,omitempty"`
-	// Patching is the ID of the PatchInstruction that the agent is working on.
-	Patching string `json:"patching,omitempty"`
+	// Orders reports on each order that the agent has.
+	Orders []OrderReport `json:"orders,omitempty"`
+	// RebootError is why the agent's last attempt to carry out a CommandReboot has failed, or empty.
+	RebootError string `json:"reboot_error,omitempty"`
 	// Quorum is the Version of the agent's QuorumAssignment. It is empty until the agent has
 	// submitted a QuorumReport since it started.
 	Quorum string `json:"quorum,omitempty"`
@@ -318,9 +328,9 @@ type LinkResponse struct {
 	// BurnIn is set if the burn-in that the node should be running differs from LinkPoll.BurnIn. It
 	// points to the zero order if the node should be running none.
 	BurnIn *BurnInOrder `json:"burn_in,omitempty"`
-	// Patch is the patch instruction that is due. It is nil if there is none, or if
-	// LinkPoll.Patching shows that the agent already has it.
-	Patch *PatchInstruction `json:"patch,omitempty"`
+	// Orders lists all the node's standing orders. The agent ends any other order at its next safe point.
+	// Orders is nil, and the agent's orders stay as they are, only if the control plane has not read them.
+	Orders *[]Order `json:"orders,omitempty"`
 	// Quorum asks the agent to send a QuorumReport, because the version of the node's
 	// QuorumAssignment differs from LinkPoll.Quorum. Unlike most fields, it is also set in the
 	// response to a Busy poll.
@@ -345,10 +355,13 @@ type LinkResponse struct {
 // as a change.
 func (a LinkResponse) HasNews() bool {
 	changesConfiguration := a.Declaration != nil || len(a.Shared) > 0 || a.SSHKeys != nil
-	hasJob := len(a.Erasures) > 0 || a.Patch != nil || a.BurnIn != nil
+	hasJob := len(a.Erasures) > 0 || a.HasOrders() || a.BurnIn != nil
 	hasInstruction := len(a.Commands) > 0 || a.Quorum || a.Pause != nil
 	return changesConfiguration || hasJob || hasInstruction
 }
+
+// HasOrders reports whether the response lists an order.
+func (a LinkResponse) HasOrders() bool { return a.Orders != nil && len(*a.Orders) > 0 }
 
 // A NodeLink is the connection status of a node's agent.
 type NodeLink struct {

@@ -13,13 +13,11 @@ const (
 	CommandRetire    CommandKind = "retire" // remove all managed resources, then delete the node identity
 	CommandRekey     CommandKind = "rekey"  // generate a new key pair and get a new agent key
 	CommandReboot    CommandKind = "reboot" // reboot the machine once
-	// CommandRebootDrained is delivered once the node is drained, and the agent lets a running
-	// package manager finish first. The node returns to service afterwards.
+	// The next three kinds stand for an Order; see OrderStage.Command. Only an agent that is too old for
+	// orders is sent one of them, CommandRebootDrained.
 	CommandRebootDrained CommandKind = "reboot_drained"
-	// CommandPatch and CommandPatchDrained carry a PatchInstruction. CommandPatchDrained is
-	// delivered only once the node is drained.
-	CommandPatch        CommandKind = "patch"
-	CommandPatchDrained CommandKind = "patch_drained"
+	CommandPatch         CommandKind = "patch"
+	CommandPatchDrained  CommandKind = "patch_drained"
 	// CommandGiveUp makes the agent stop managing the resources in LinkResponse.GiveUp.
 	// DeclarationService.ResolveConflict queues it.
 	CommandGiveUp CommandKind = "give_up"
@@ -27,7 +25,10 @@ const (
 
 // CommandKinds lists the kinds that an operator can send. The remaining kinds are queued only by
 // rollouts and by other operations.
-var CommandKinds = []CommandKind{CommandReportNow, CommandRetire, CommandRekey, CommandReboot, CommandRebootDrained}
+var CommandKinds = []CommandKind{CommandReportNow, CommandRetire, CommandRekey, CommandReboot}
+
+// NeedsDrain reports whether the kind stands for an order that disrupts the node; see OrderStage.Disrupts.
+func (k CommandKind) NeedsDrain() bool { return k == CommandRebootDrained || k == CommandPatchDrained }
 
 // Describe returns a verb phrase that completes "the agent was asked to".
 func (k CommandKind) Describe() string {
@@ -45,7 +46,7 @@ func (k CommandKind) Describe() string {
 	case CommandRebootDrained:
 		return "restart the machine once it is drained"
 	case CommandPatch:
-		return "check its package updates"
+		return "check itself for a patch or reboot"
 	case CommandPatchDrained:
 		return "install its package updates once it is drained"
 	}
@@ -58,10 +59,31 @@ type NodeCommand struct {
 	Kind        CommandKind `json:"kind"`
 	RequestedAt time.Time   `json:"requested_at"`
 	RequestedBy string      `json:"requested_by"`
-	DeliveredAt *time.Time  `json:"delivered_at,omitempty"`
+	// DeliveredAt is when the agent first received the command. If the command stands for an Order, it is
+	// instead when the agent got its Permission.
+	DeliveredAt *time.Time `json:"delivered_at,omitempty"`
+	// WaitsFor is the agent's latest OrderReport.WaitsFor.
+	WaitsFor string `json:"waits_for,omitempty"`
+	// Error is why the agent has failed to carry out the command, or empty.
+	Error string `json:"error,omitempty"`
+	// Unstoppable is set for an order that has its Permission and no result yet.
+	Unstoppable bool `json:"unstoppable,omitempty"`
 	// Turn is set if the command is not queued yet, because the node is still waiting for its turn
 	// in a rollout.
 	Turn *RebootTurn `json:"turn,omitempty"`
+}
+
+// DescribeUnstoppable says what the named node is doing for a command that has Unstoppable set.
+func (c NodeCommand) DescribeUnstoppable(node string) string {
+	text := "node " + node + " has begun to install its updates"
+	if c.Kind == CommandRebootDrained {
+		text = "node " + node + " has begun to reboot"
+	}
+	text += ", which can no longer be stopped"
+	if c.WaitsFor != "" {
+		text += "; it waits for " + c.WaitsFor
+	}
+	return text
 }
 
 // A RebootTurn describes the reboot or patch that a rollout will carry out on a node when the

@@ -148,6 +148,7 @@ func Operations() []*Operation {
 		OpLinkErasure,
 		OpLinkBurnIn,
 		OpLinkPatch,
+		OpLinkPermission,
 		OpLinkQuorum,
 		OpLinkPackage,
 		OpLinkPackageFile,

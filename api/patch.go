@@ -2,7 +2,6 @@ package api
 
 import (
 	"slices"
-	"strconv"
 
 	"muster.internal/api/resource"
 )
@@ -10,7 +9,7 @@ import (
 // Limits of patch rollouts.
 const (
 	MaxPatchPackages = 100  // most names in Patch.Packages
-	MaxPatchUpdates  = 5000 // most entries in PatchInstruction.Versions or PatchResult.Versions
+	MaxPatchUpdates  = 5000 // most entries in Order.Versions or PatchVersions.Versions
 )
 
 // A Patch selects the package updates that a rollout installs. The zero value selects the security updates.
@@ -111,35 +110,10 @@ func (r PatchRequest) Validate() error {
 	return r.Patch.Validate()
 }
 
-// A PatchStage is one of the instructions that a patch rollout gives a node, in this order.
-type PatchStage string
-
-const (
-	// PatchPrepare selects the updates and downloads them. It changes no package and no service.
-	PatchPrepare PatchStage = "prepare"
-	// PatchInstall installs the updates on the drained node, and then applies the node's
-	// declaration.
-	PatchInstall PatchStage = "install"
-	// PatchVerify confirms after a reboot that the updates are in effect.
-	PatchVerify PatchStage = "verify"
-)
-
-// Command returns the kind of command that carries the instruction.
-func (s PatchStage) Command() CommandKind {
-	if s == PatchInstall {
-		return CommandPatchDrained
-	}
-	return CommandPatch
-}
-
 // A NodePatch is one node's progress in a patch rollout.
 type NodePatch struct {
-	// Stage is the stage of the node's current instruction, or empty if it has none. Instructions
-	// counts the instructions that the node has been given.
-	Stage        PatchStage `json:"stage,omitempty"`
-	Instructions int        `json:"instructions,omitempty"`
-	// Sources identifies the node's package sources; see PatchResult.Sources. It is empty until the
-	// node has completed PatchPrepare.
+	// Sources identifies the node's package sources; see OrderResult.Sources. It is empty until the
+	// node has completed OrderPrepare.
 	Sources string `json:"sources,omitempty"`
 	// Updates is the number of packages to update, or that were updated.
 	Updates int `json:"updates,omitempty"`
@@ -156,79 +130,15 @@ type NodePatch struct {
 // node, or boots it into another image.
 func (r Rollout) Patches(n RolloutNode) bool { return r.Patch != nil && n.Image.Digest == "" }
 
-// Instruction returns the current instruction of the patch rollout r for its node n. It leaves
-// PatchInstruction.Versions empty. r.Patch must not be nil.
-func (r Rollout) Instruction(n RolloutNode) PatchInstruction {
-	return PatchInstruction{
-		ID:      r.ID + "/" + strconv.Itoa(n.Patch.Instructions),
-		Rollout: r.ID,
-		Stage:   n.Patch.Stage,
-		Patch:   *r.Patch,
-		Repair:  !r.ResumedAt.IsZero(), // an operator has resumed the rollout
-		Sources: n.Patch.Sources,
-	}
-}
-
-// A PatchInstruction tells an agent to carry out one stage of a patch. It names no program, option or
-// package source, and carrying it out twice has no further effect.
-type PatchInstruction struct {
-	ID      string     `json:"id"`
-	Rollout string     `json:"rollout_id"`
-	Stage   PatchStage `json:"stage"`
-	Patch
-	// Repair lets PatchPrepare succeed on a node where an earlier run of dpkg was interrupted, so
-	// that PatchInstall can complete that run.
-	Repair bool `json:"repair,omitempty"`
-	// Sources identifies a set of package sources; see PatchResult.Sources. Versions holds, by package
-	// name, the versions that the rollout has chosen for all nodes with those sources. If the node
-	// has selected a package for an update, it installs the version given here. An entry for any
-	// other package has no effect.
+// PatchVersions is the part of an OrderResult that is too large for a poll.
+type PatchVersions struct {
+	Order    string            `json:"id"`
 	Sources  string            `json:"sources,omitempty"`
 	Versions map[string]string `json:"versions,omitempty"`
 }
 
-// Validate returns a CodeInvalid problem unless i is well-formed.
-func (i PatchInstruction) Validate() error {
-	if err := OneOf("stage", i.Stage, []PatchStage{PatchPrepare, PatchInstall, PatchVerify}); err != nil {
-		return err
-	}
-	if err := validateVersions(i.Versions); err != nil {
-		return err
-	}
-	return i.Patch.Validate()
-}
-
-// A PatchResult is an agent's answer to a PatchInstruction.
-type PatchResult struct {
-	ID string `json:"id"`
-	// Error is why the stage failed, with the remedy. Unsupported is set as well if the node cannot
-	// be patched at all.
-	Error       string `json:"error,omitempty"`
-	Unsupported bool   `json:"unsupported,omitempty"`
-	// Sources identifies the node's release, architecture and package sources. Nodes with the same
-	// Sources get the same package versions.
-	Sources string `json:"sources,omitempty"`
-	// Versions maps each package that is selected for an update to its new version. Updates is the
-	// number of those packages.
-	Versions map[string]string `json:"versions,omitempty"`
-	Updates  int               `json:"updates,omitempty"`
-	// Skipped names the packages that were selected but are not updated, with the reasons.
-	Skipped string `json:"skipped,omitempty"`
-	// NeedsTurn is set in the result of PatchPrepare if the rollout has work to do on the node:
-	// something to install or repair, or a reason to reboot.
-	NeedsTurn bool `json:"needs_turn,omitempty"`
-	// Reboot is set in the result of PatchInstall, to the reason why the node needs a reboot. It is
-	// set even if Patch.NoReboot skips that reboot.
-	Reboot string `json:"reboot,omitempty"`
-}
-
-// Validate returns a CodeInvalid problem unless r is well-formed.
-func (r PatchResult) Validate() error {
-	if r.Error == "" && r.Sources == "" {
-		return Invalid("sources", "must be set unless the stage failed")
-	}
-	return validateVersions(r.Versions)
-}
+// Validate returns a CodeInvalid problem unless v is well-formed.
+func (v PatchVersions) Validate() error { return validateVersions(v.Versions) }
 
 func validateVersions(versions map[string]string) error {
 	if len(versions) > MaxPatchUpdates {

@@ -47,10 +47,10 @@ type RebootStep string
 
 const (
 	RebootPending    RebootStep = "pending"
-	RebootPreparing  RebootStep = "preparing" // the node selects and downloads its updates, and is then pending again
-	RebootDraining   RebootStep = "draining"
-	RebootInstalling RebootStep = "installing" // the agent has received the instruction to install the updates
-	RebootRebooting  RebootStep = "rebooting"  // the agent has received the reboot command
+	RebootPreparing  RebootStep = "preparing"  // the node carries out OrderPrepare, and is then pending again
+	RebootDraining   RebootStep = "draining"   // it lasts until the agent has the permission for its order
+	RebootInstalling RebootStep = "installing" // the agent has the permission to install the updates
+	RebootRebooting  RebootStep = "rebooting"  // the agent has the permission to reboot, or has installed updates that need a reboot
 	RebootVerifying  RebootStep = "verifying"  // the node has returned with the expected image
 	RebootDone       RebootStep = "done"
 	RebootUnchanged  RebootStep = "unchanged" // the node already ran the image, or had the updates
@@ -103,7 +103,7 @@ type RolloutNode struct {
 	Title  string     `json:"node"` // human-readable
 	Step   RebootStep `json:"step"`
 	StepAt time.Time  `json:"step_at,omitzero"`
-	// Reason is why the node failed, was skipped or is deferred.
+	// Reason is why the node failed, was skipped or is deferred, or what its agent waits for.
 	Reason string `json:"reason,omitempty"`
 	// Deferral is set while the rollout postpones a pending node. Reason then describes the
 	// deferral.
@@ -116,6 +116,9 @@ type RolloutNode struct {
 	// is zero if the rollout is itself a rollback.
 	Image    ImageRef `json:"image,omitzero"`
 	Previous ImageRef `json:"previous_image,omitzero"`
+	// Order is the node's latest order. Prepared is set once its OrderPrepare has succeeded.
+	Order    NodeOrder `json:"order,omitzero"`
+	Prepared bool      `json:"prepared,omitempty"`
 	// Patch is the progress of the node's package updates. It is zero unless Rollout.Patches is
 	// true for the node.
 	Patch NodePatch `json:"patch,omitzero"`

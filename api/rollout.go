@@ -107,6 +107,8 @@ type Rollout struct {
 	// Reason says why the rollout is stalled, paused, halted or rolled back. It also says so if the
 	// rollout is waiting for a maintenance window.
 	Reason string `json:"reason,omitempty"`
+	// Unstoppable describes the installations and reboots that had begun when the rollout was undone.
+	Unstoppable []string `json:"unstoppable,omitempty"`
 
 	// Module, From and To describe a module rollout. From is the last revision that was
 	// rolled out completely, and is zero for a module's first version.

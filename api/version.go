@@ -58,3 +58,6 @@ const Capability = 15
 
 // MinCapability is the lowest Capability of an agent that the control plane serves.
 const MinCapability = 14
+
+// OrdersCapability is the first Capability of agents that take an Order.
+const OrdersCapability = 15

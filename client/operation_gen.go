@@ -785,9 +785,15 @@ func (c *Client) LinkBurnIn(ctx context.Context, r api.BurnInReport) error {
 }
 
 // LinkPatch implements [api.LinkService].
-func (c *Client) LinkPatch(ctx context.Context, r api.PatchResult) error {
-	k := newCall(api.OpLinkPatch).withBody(r)
+func (c *Client) LinkPatch(ctx context.Context, v api.PatchVersions) error {
+	k := newCall(api.OpLinkPatch).withBody(v)
 	return c.do(ctx, k)
+}
+
+// LinkPermission implements [api.LinkService].
+func (c *Client) LinkPermission(ctx context.Context, r api.PermissionRequest) (api.Permission, error) {
+	k := newCall(api.OpLinkPermission).withBody(r)
+	return fetch[api.Permission](ctx, c, k)
 }
 
 // LinkQuorum implements [api.LinkService].

@@ -27,9 +27,9 @@ type savedPatch struct {
 // patch carries out one patch instruction on a machine with the declaration d, which may be nil. It
 // implements patchjob.Func. After installing updates, it has the main loop apply d, and fails if that
 // apply finds a resource that the updates have broken.
-func (n *linuxNode) patch(i api.PatchInstruction, d *resource.Declaration) api.PatchResult {
+func (n *linuxNode) patch(i api.Order, d *resource.Declaration) api.OrderResult {
 	if n.e.machine.Profile().ServiceManager != "systemd" {
-		return api.PatchResult{
+		return api.OrderResult{
 			Error:       "it does not run systemd, so package scripts could start the services of stopped and moved placements",
 			Unsupported: true,
 		}
@@ -37,18 +37,18 @@ func (n *linuxNode) patch(i api.PatchInstruction, d *resource.Declaration) api.P
 	defer quiet.Suspend()()
 	defer debug.FreeOSMemory()      // the next instruction may be hours away
 	defer n.packages.Request(false) // report the packages as they are afterward
-	carryOut := func() api.PatchResult {
+	carryOut := func() api.OrderResult {
 		ctx, stopLogging := context.WithCancel(n.ctx)
 		defer stopLogging()
 		go packages.LogSlowScripts(ctx, n.Log)
 		return packages.New().StopWith(n.patches.Abandoned()).Patch(i, d, api.ParseImageRef(n.image).Name)
 	}
-	if i.Stage != api.PatchInstall || d == nil {
+	if i.Stage != api.OrderInstall || d == nil {
 		return carryOut()
 	}
 
 	baseline, err := n.beginInstallation(i.Rollout, d)
-	var result api.PatchResult
+	var result api.OrderResult
 	if err != nil {
 		result.Error = "it cannot prepare its services for the updates: " + err.Error()
 	} else {
@@ -65,7 +65,7 @@ func (n *linuxNode) patch(i api.PatchInstruction, d *resource.Declaration) api.P
 	}
 	if err != nil {
 		const format = "its updates are installed, but its declaration could not be applied: %v; see muster machine config report"
-		return api.PatchResult{Error: fmt.Sprintf(format, err)}
+		return api.OrderResult{Error: fmt.Sprintf(format, err)}
 	}
 	return result
 }

@@ -15,7 +15,7 @@ import (
 type Packages struct {
 	api.PackageList
 	needsReboot bool
-	patch       api.PatchResult // the updates that were selected for the latest patch rollout
+	patch       api.OrderResult // the updates that were selected for the latest patch rollout
 }
 
 const simulatedRebootReason = "updates were installed since the last boot"

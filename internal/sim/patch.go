@@ -10,9 +10,9 @@ import (
 )
 
 // Patch carries out one stage of a patch rollout, as the real package driver does. Only the stage
-// api.PatchInstall installs updates. d is the node's declaration or nil, and image is the name of the
+// api.OrderInstall installs updates. d is the node's declaration or nil, and image is the name of the
 // node's image or "".
-func (p *Packages) Patch(i api.PatchInstruction, d *resource.Declaration, image string) api.PatchResult {
+func (p *Packages) Patch(i api.Order, d *resource.Declaration, image string) api.OrderResult {
 	if p.patch.ID != i.Rollout { // the updates are selected once per rollout, and all its stages use that list
 		p.patch = p.selectUpdates(i, cmp.Or(d, new(resource.Declaration)), image)
 	}
@@ -25,12 +25,12 @@ func (p *Packages) Patch(i api.PatchInstruction, d *resource.Declaration, image 
 		if selected == "" || u.Blocked != "" {
 			continue
 		}
-		if i.Stage != api.PatchInstall {
+		if i.Stage != api.OrderInstall {
 			result.NeedsTurn = true // the node has something to install, so the rollout must drain it
 			continue
 		}
 		if err := p.Update(u.Name, cmp.Or(i.Versions[u.Name], selected)); err != nil {
-			return api.PatchResult{Error: err.Error()}
+			return api.OrderResult{Error: err.Error()}
 		}
 	}
 	if p.needsReboot {
@@ -42,8 +42,8 @@ func (p *Packages) Patch(i api.PatchInstruction, d *resource.Declaration, image 
 
 // selectUpdates decides which updates an instruction installs and which it skips. The ID of the result is
 // that of the instruction's rollout.
-func (p *Packages) selectUpdates(i api.PatchInstruction, d *resource.Declaration, image string) api.PatchResult {
-	plan := api.PatchResult{ID: i.Rollout, Sources: "simulated", Versions: map[string]string{}}
+func (p *Packages) selectUpdates(i api.Order, d *resource.Declaration, image string) api.OrderResult {
+	plan := api.OrderResult{ID: i.Rollout, Sources: "simulated", Versions: map[string]string{}}
 	skipped := i.Missing(p.PackageList)
 	if image != "" && len(i.Packages) == 0 {
 		skipped = append(skipped, "the kernel (it comes from image "+image+"; rebuild that, and add --image)")
@@ -60,7 +60,7 @@ func (p *Packages) selectUpdates(i api.PatchInstruction, d *resource.Declaration
 	}
 	notes, err := display.BlockedUpdates("apt", blocked)
 	if err != nil {
-		return api.PatchResult{Error: err.Error()}
+		return api.OrderResult{Error: err.Error()}
 	}
 	skipped = append(skipped, notes...)
 	plan.Updates = len(plan.Versions)

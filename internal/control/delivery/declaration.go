@@ -313,7 +313,7 @@ type PendingUpdates struct {
 	Commands    []api.NodeCommand     // commands waiting for the agent
 	GiveUp      []resource.Ref        // the resources named by a pending api.CommandGiveUp
 	Erasures    []api.ErasureRequest  // erasures that the agent may start or resume
-	Patch       *api.PatchInstruction // to be delivered only if Commands has a patch command
+	Patch       *api.Order // to be delivered only if Commands has a patch command
 	BurnIn      api.BurnInOrder       // zero unless the node has an open burn-in
 	// Rebooting is set if a reboot has been delivered, even one that is no longer in
 	// Commands because an operator has ended the node's drain.

@@ -340,7 +340,7 @@ func (q *Poll) endInterruptedPatch(ctx context.Context, n PendingUpdates) error 
 	if q.request.Busy || n.Patch.ID == q.request.Patching {
 		return nil
 	}
-	result := api.PatchResult{ID: n.Patch.ID, Error: "its installation was interrupted, and its drain was ended before that could be repeated"}
+	result := api.OrderResult{ID: n.Patch.ID, Error: "its installation was interrupted, and its drain was ended before that could be repeated"}
 	return q.service.History.UnlessRecovering(ctx, func(ctx context.Context) error {
 		return q.service.planning.As(q.by).LinkPatch(ctx, result)
 	})

@@ -155,6 +155,7 @@ func bindOperations(a *API) {
 	bindLinkErasure(a, api.OpLinkErasure)
 	bindLinkBurnIn(a, api.OpLinkBurnIn)
 	bindLinkPatch(a, api.OpLinkPatch)
+	bindLinkPermission(a, api.OpLinkPermission)
 	bindLinkQuorum(a, api.OpLinkQuorum)
 	bindLinkPackage(a, api.OpLinkPackage)
 	bindLinkPackageFile(a, api.OpLinkPackageFile)
@@ -1462,10 +1463,19 @@ func bindLinkBurnIn(a *API, o *api.Operation) {
 
 func bindLinkPatch(a *API, o *api.Operation) {
 	type input struct {
-		Body api.PatchResult
+		Body api.PatchVersions
 	}
 	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
 		return s.LinkPatch(ctx, in.Body)
+	})
+}
+
+func bindLinkPermission(a *API, o *api.Operation) {
+	type input struct {
+		Body api.PermissionRequest
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Permission, error) {
+		return s.LinkPermission(ctx, in.Body)
 	})
 }
 

@@ -575,8 +575,12 @@ func (stub stub) LinkBurnIn(ctx context.Context, r api.BurnInReport) error {
 	return stub.fake.recordCall("LinkBurnIn", r)
 }
 
-func (stub stub) LinkPatch(ctx context.Context, r api.PatchResult) error {
-	return stub.fake.recordCall("LinkPatch", r)
+func (stub stub) LinkPatch(ctx context.Context, v api.PatchVersions) error {
+	return stub.fake.recordCall("LinkPatch", v)
+}
+
+func (stub stub) LinkPermission(ctx context.Context, r api.PermissionRequest) (api.Permission, error) {
+	return fakeResult[api.Permission](stub.fake, "LinkPermission", r)
 }
 
 func (stub stub) LinkQuorum(ctx context.Context, r api.QuorumReport) (api.QuorumAssignment, error) {

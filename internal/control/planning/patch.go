@@ -58,7 +58,7 @@ func loadPatches(r *nodeScope, all []FleetNode, indexByID map[string]int) error 
 		if err := scan(&id, &c.Delivered, &instruction, &result); err != nil {
 			return err
 		}
-		var decoded api.PatchInstruction
+		var decoded api.Order
 		if err := json.Unmarshal([]byte(instruction), &decoded); err != nil {
 			return err
 		}
@@ -77,7 +77,7 @@ func loadPatches(r *nodeScope, all []FleetNode, indexByID map[string]int) error 
 
 // A patchCommand is a node's stored patch instruction.
 type patchCommand struct {
-	api.PatchInstruction
+	api.Order
 	// Abandoned is set if the agent is still installing updates, but the rollout no longer waits for that.
 	// The node stays drained until the agent reports the result.
 	Abandoned bool `json:"abandoned,omitempty"`
@@ -176,7 +176,7 @@ func applyPatchStep(t *store.Tx, old, r api.Rollout, was, n api.RolloutNode) err
 	if last.kind == api.CommandPatchDrained && before == api.PolicyQuiesce {
 		before = last.policy
 	}
-	if isRebooting || n.Patch.Stage == api.PatchInstall {
+	if isRebooting || n.Patch.Stage == api.OrderInstall {
 		if _, _, refused := m.TransitionNode(lifecycle.Quiesce, lifecycle.Facts{}); refused != nil {
 			return nil // the node is being removed, and the next plan skips it
 		}
@@ -198,12 +198,12 @@ func applyPatchStep(t *store.Tx, old, r api.Rollout, was, n api.RolloutNode) err
 	if err := t.QueueCommand(n.ID, n.Patch.Stage.Command(), before); err != nil {
 		return err
 	}
-	return patchCommand{PatchInstruction: r.Instruction(n)}.save(t, n.ID)
+	return patchCommand{Order: r.Instruction(n)}.save(t, n.ID)
 }
 
 // FindPatchInstruction returns a node's patch instruction as its agent receives it. It returns nil if the
 // node has no instruction, or if the agent has already reported the result.
-func FindPatchInstruction(from db.Querier, nodeID string) (*api.PatchInstruction, error) {
+func FindPatchInstruction(from db.Querier, nodeID string) (*api.Order, error) {
 	c, err := findPatchCommand(from, nodeID)
 	if err != nil {
 		return nil, err
@@ -211,19 +211,19 @@ func FindPatchInstruction(from db.Querier, nodeID string) (*api.PatchInstruction
 	if c.kind == "" || c.answered {
 		return nil, nil
 	}
-	if c.Stage == api.PatchInstall {
+	if c.Stage == api.OrderInstall {
 		fixed, err := findFixedVersions(from, c.Rollout)
 		if err != nil {
 			return nil, err
 		}
 		c.Versions = fixed[c.Sources]
 	}
-	return &c.PatchInstruction, nil
+	return &c.Order, nil
 }
 
 // LinkPatch stores an agent's result for its patch instruction. It ignores a result that is a duplicate,
 // or that does not belong to the node's current instruction.
-func (op Operations) LinkPatch(ctx context.Context, r api.PatchResult) error {
+func (op Operations) LinkPatch(ctx context.Context, r api.OrderResult) error {
 	if err := r.Validate(); err != nil {
 		return err
 	}
@@ -260,7 +260,7 @@ func (op Operations) LinkPatch(ctx context.Context, r api.PatchResult) error {
 		if err := fixVersions(t, c.Rollout, r); err != nil {
 			return err
 		}
-		if c.Stage != api.PatchInstall {
+		if c.Stage != api.OrderInstall {
 			return nil
 		}
 		_, err = t.Audit(actionPatched, store.NodeSubject(nodeID), db.Detail{"updates": r.Updates, "skipped": r.Skipped})
@@ -269,7 +269,7 @@ func (op Operations) LinkPatch(ctx context.Context, r api.PatchResult) error {
 }
 
 // findFixedVersions returns the package versions that a patch rollout installs on all its nodes. The outer
-// key identifies a node's package sources (api.PatchResult.Sources), and the inner key is the package.
+// key identifies a node's package sources (api.OrderResult.Sources), and the inner key is the package.
 func findFixedVersions(from db.Querier, rolloutID string) (fixed map[string]map[string]string, err error) {
 	document := "{}"
 	if _, err := from.Get(fixedVersionsQuery, []any{rolloutID}, &document); err != nil {
@@ -281,7 +281,7 @@ func findFixedVersions(from db.Querier, rolloutID string) (fixed map[string]map[
 
 // fixVersions adds the package versions in one node's result to the rollout, so that nodes with the same
 // package sources install the same versions. The first version that is reported for a package stays.
-func fixVersions(t *store.Tx, rolloutID string, r api.PatchResult) error {
+func fixVersions(t *store.Tx, rolloutID string, r api.OrderResult) error {
 	fixed, err := findFixedVersions(t, rolloutID)
 	if err != nil {
 		return err

@@ -59,7 +59,7 @@ var exceptions = map[field]limit{
 	fieldOf[api.LogBatch]("Lines"):                 {items: 4096},
 	fieldOf[api.PackageList]("Packages"):           {items: api.MaxPackages},
 	fieldOf[api.PackageList]("Updates"):            {items: api.MaxPackages},
-	fieldOf[api.PatchResult]("Versions"):           {items: api.MaxPatchUpdates},
+	fieldOf[api.OrderResult]("Versions"):           {items: api.MaxPatchUpdates},
 	fieldOf[api.SoftwareSummary]("RebootReasons"):  {items: 8},
 	fieldOf[api.SoftwareSummary]("Unchecked"):      {items: 8},
 	fieldOf[api.SoftwareSummary]("SecurityBlocks"): {text: 32, items: 8},

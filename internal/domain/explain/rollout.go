@@ -62,13 +62,13 @@ func UnlabeledNodes(nodes []api.Node, label string) string {
 }
 
 // PatchOutcome describes what a patch rollout does or did on a node, such as "3 updates; reboot: REASON".
-// It is empty until the node has completed the first step of the patch, api.PatchPrepare.
+// It is empty until the node has completed the first step of the patch, api.OrderPrepare.
 func PatchOutcome(n api.RolloutNode) string {
 	p := n.Patch
 	switch {
 	case n.Image.Name != "":
 		return "image " + n.Image.Name
-	case p.Sources == "": // the node has not completed api.PatchPrepare
+	case p.Sources == "": // the node has not completed api.OrderPrepare
 		return ""
 	}
 	parts := []string{api.Count(p.Updates, "update")}

@@ -24,11 +24,11 @@ const maxPatchNote = 300
 type PatchCommand struct {
 	ID        string
 	Delivered bool
-	Result    *api.PatchResult // nil until the agent answers; its list of package versions is left out
+	Result    *api.OrderResult // nil until the agent answers; its list of package versions is left out
 }
 
 // instruct records in a node's rollout entry the stage of the patch that its agent must carry out next.
-func (rr *rebootRollout) instruct(entry *api.RolloutNode, stage api.PatchStage) {
+func (rr *rebootRollout) instruct(entry *api.RolloutNode, stage api.OrderStage) {
 	entry.Patch.Stage = stage
 	entry.Patch.Instructions++
 }
@@ -79,7 +79,7 @@ func (rr *rebootRollout) prepareNodes() (unfinished bool) {
 				n.input.Boot.Assigned.Name+", which would undo the updates; reboot it first")
 		case rr.turnOf(entry).unprepared && preparing < maxPreparing:
 			rr.setStep(entry, api.RebootPreparing, "")
-			rr.instruct(entry, api.PatchPrepare)
+			rr.instruct(entry, api.OrderPrepare)
 			preparing++
 		}
 	}
@@ -95,7 +95,7 @@ func alreadyRunsImage(entry *api.RolloutNode, boot *Boot) bool {
 // awaitResult returns the result of a node's patch instruction if that has succeeded, and otherwise
 // nil. It marks the node as failed in the rollout if the instruction has failed or is overdue. The argument
 // doing describes the instruction for messages, as in "installing its updates".
-func (rr *rebootRollout) awaitResult(entry *api.RolloutNode, n *node, doing string) *api.PatchResult {
+func (rr *rebootRollout) awaitResult(entry *api.RolloutNode, n *node, doing string) *api.OrderResult {
 	switch result := rr.commandOf(entry, n).Result; {
 	case result == nil && rr.isOverdue(entry):
 		rr.fail(entry, "it reported no result within %v, and may still be %s; see muster machine logs %s",
@@ -125,7 +125,7 @@ func (rr *rebootRollout) followPatch(entry *api.RolloutNode, n *node) {
 	rr.followUpdates(entry, n)
 	if entry.Step == api.RebootRebooting && rr.hasReturned(entry, n) {
 		rr.setStep(entry, api.RebootVerifying, "")
-		rr.instruct(entry, api.PatchVerify)
+		rr.instruct(entry, api.OrderVerify)
 	}
 	if entry.Step == api.RebootVerifying && rr.isPatchVerified(entry, n) {
 		rr.verifyNode(entry, n)
@@ -186,7 +186,7 @@ func (rr *rebootRollout) followUpdates(entry *api.RolloutNode, n *node) {
 // had one. The control plane must also have removed the node's last instruction, because the node
 // stays drained until then.
 func (rr *rebootRollout) isPatchVerified(entry *api.RolloutNode, n *node) bool {
-	if entry.Patch.Stage == api.PatchVerify && rr.awaitResult(entry, n, "confirming its updates") != nil {
+	if entry.Patch.Stage == api.OrderVerify && rr.awaitResult(entry, n, "confirming its updates") != nil {
 		entry.Patch.Stage, rr.rolloutsChanged = "", true
 		rr.reportDone(subject{node: entry.ID}, updatesConfirmed, entry.Title)
 	}

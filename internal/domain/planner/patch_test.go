@@ -37,16 +37,16 @@ func (p patching) settle(d time.Duration) {
 			if entry.Step == api.RebootRebooting && n.Boot.Completed == entry.Reboots {
 				n.Boot.Queued, n.Boot.Delivered = true, true
 			}
-			if n.Policy = api.PolicyInService; stage == api.PatchInstall || n.Boot.Queued {
+			if n.Policy = api.PolicyInService; stage == api.OrderInstall || n.Boot.Queued {
 				n.Policy = api.PolicyQuiesce
 			}
-			n.Boot.Patch.Delivered = stage != "" && (stage != api.PatchInstall || n.State == api.NodeQuiesced)
+			n.Boot.Patch.Delivered = stage != "" && (stage != api.OrderInstall || n.State == api.NodeQuiesced)
 		}
 	}
 }
 
 // answer gives the result to the instructions of some nodes.
-func (p patching) answer(stage api.PatchStage, result api.PatchResult, nodes ...string) {
+func (p patching) answer(stage api.OrderStage, result api.OrderResult, nodes ...string) {
 	p.t.Helper()
 	if result.Sources == "" {
 		result.Sources = "debian"
@@ -73,25 +73,25 @@ func (p patching) expect(state api.RolloutState, steps string) {
 	}
 }
 
-var hasUpdates = api.PatchResult{NeedsTurn: true, Updates: 1}
+var hasUpdates = api.OrderResult{NeedsTurn: true, Updates: 1}
 
 func TestPatchCanaryBudgetAndReboot(t *testing.T) {
 	p := newPatching(t, 5, eachNode)
 	p.budget.MaxUnavailable = "2"
 	p.expect(api.RolloutProgressing, "preparing preparing preparing preparing preparing")
-	p.answer(api.PatchPrepare, hasUpdates, "n1", "n2", "n3", "n4")
+	p.answer(api.OrderPrepare, hasUpdates, "n1", "n2", "n3", "n4")
 	p.expect(api.RolloutProgressing, "pending pending pending pending preparing")
-	p.answer(api.PatchPrepare, api.PatchResult{}, "n5")
+	p.answer(api.OrderPrepare, api.OrderResult{}, "n5")
 	p.expect(api.RolloutProgressing, "installing pending pending pending unchanged")
-	p.answer(api.PatchInstall, api.PatchResult{Reboot: "new kernel"}, "n1")
+	p.answer(api.OrderInstall, api.OrderResult{Reboot: "new kernel"}, "n1")
 	p.expect(api.RolloutProgressing, "rebooting pending pending pending unchanged")
 	p.boot("n1", oldImage)
 	p.expect(api.RolloutProgressing, "verifying pending pending pending unchanged")
-	p.answer(api.PatchVerify, api.PatchResult{}, "n1")
+	p.answer(api.OrderVerify, api.OrderResult{}, "n1")
 	p.expect(api.RolloutProgressing, "done installing installing pending unchanged")
-	p.answer(api.PatchInstall, api.PatchResult{}, "n2", "n3")
+	p.answer(api.OrderInstall, api.OrderResult{}, "n2", "n3")
 	p.expect(api.RolloutProgressing, "done done done installing unchanged")
-	p.answer(api.PatchInstall, api.PatchResult{}, "n4")
+	p.answer(api.OrderInstall, api.OrderResult{}, "n4")
 	p.expect(api.RolloutCompleted, "done done done done unchanged")
 }
 
@@ -99,9 +99,9 @@ func TestPatchDeclinesReboot(t *testing.T) {
 	p := newPatching(t, 2, eachNode)
 	p.target.Rollouts[len(p.target.Rollouts)-1].Patch = &api.Patch{NoReboot: true}
 	p.settle(time.Minute)
-	p.answer(api.PatchPrepare, hasUpdates, "n1", "n2")
+	p.answer(api.OrderPrepare, hasUpdates, "n1", "n2")
 	p.settle(time.Minute)
-	p.answer(api.PatchInstall, api.PatchResult{Reboot: "new kernel"}, "n1")
+	p.answer(api.OrderInstall, api.OrderResult{Reboot: "new kernel"}, "n1")
 	p.expect(api.RolloutProgressing, "done installing")
 	if got := p.rollout().Nodes[0].Patch; got.Reboot != "" || got.DeclinedReboot != "new kernel" {
 		t.Errorf("%+v", got)
@@ -112,18 +112,18 @@ func TestPatchHasACanaryForEachSource(t *testing.T) {
 	p := newPatching(t, 4, eachNode)
 	p.budget.MaxUnavailable = "3"
 	p.settle(time.Minute)
-	p.answer(api.PatchPrepare, hasUpdates, "n1", "n4")
-	p.answer(api.PatchPrepare, api.PatchResult{NeedsTurn: true, Sources: "rocky"}, "n2", "n3")
+	p.answer(api.OrderPrepare, hasUpdates, "n1", "n4")
+	p.answer(api.OrderPrepare, api.OrderResult{NeedsTurn: true, Sources: "rocky"}, "n2", "n3")
 	p.settle(time.Minute)
-	p.answer(api.PatchInstall, api.PatchResult{}, "n1")
+	p.answer(api.OrderInstall, api.OrderResult{}, "n1")
 	p.expect(api.RolloutProgressing, "done installing pending installing")
 }
 
 func TestPatchFailuresHaltAndResume(t *testing.T) {
 	p := newPatching(t, 2, eachNode)
 	p.settle(time.Minute)
-	p.answer(api.PatchPrepare, hasUpdates, "n1")
-	p.answer(api.PatchPrepare, api.PatchResult{Error: "a hold"}, "n2")
+	p.answer(api.OrderPrepare, hasUpdates, "n1")
+	p.answer(api.OrderPrepare, api.OrderResult{Error: "a hold"}, "n2")
 	p.expect(api.RolloutHalted, "pending failed")
 	p.expectReport("node n2 failed: a hold")
 	if p.rollout().Nodes[1].Repair {
@@ -131,11 +131,11 @@ func TestPatchFailuresHaltAndResume(t *testing.T) {
 	}
 	p.raise(lifecycle.ResumeRollout)
 	p.expect(api.RolloutProgressing, "pending preparing")
-	p.answer(api.PatchPrepare, hasUpdates, "n2")
+	p.answer(api.OrderPrepare, hasUpdates, "n2")
 	p.expect(api.RolloutProgressing, "installing pending")
 
 	for want, fault := range map[string]func(){
-		"a disk is full":                      func() { p.answer(api.PatchInstall, api.PatchResult{Error: "a disk is full"}, "n1") },
+		"a disk is full":                      func() { p.answer(api.OrderInstall, api.OrderResult{Error: "a disk is full"}, "n1") },
 		"may still be installing its updates": func() { p.settle(30 * time.Minute) },
 	} {
 		fault()
@@ -148,7 +148,7 @@ func TestPatchFailuresHaltAndResume(t *testing.T) {
 	}
 
 	// A node that its updates broke has nothing left to install, and must not pass for that.
-	p.answer(api.PatchInstall, api.PatchResult{}, "n1")
+	p.answer(api.OrderInstall, api.OrderResult{}, "n1")
 	p.breakApp("n1")
 	p.settle(30 * time.Minute)
 	p.expect(api.RolloutHalted, "failed pending")
@@ -168,8 +168,8 @@ func TestPatchLeavesOutWhatItCannotPatch(t *testing.T) {
 	p.node("n1").Boot.Assigned = newImage
 	p.node("n4").Disconnected = true
 	p.expect(api.RolloutProgressing, "skipped preparing preparing pending")
-	p.answer(api.PatchPrepare, api.PatchResult{Error: "no apt", Unsupported: true}, "n2")
-	p.answer(api.PatchPrepare, hasUpdates, "n3")
+	p.answer(api.OrderPrepare, api.OrderResult{Error: "no apt", Unsupported: true}, "n2")
+	p.answer(api.OrderPrepare, hasUpdates, "n3")
 	p.expect(api.RolloutProgressing, "skipped skipped installing pending")
 	p.node("n4").Disconnected = false
 	p.expect(api.RolloutProgressing, "skipped skipped installing preparing")

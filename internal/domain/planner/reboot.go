@@ -154,7 +154,7 @@ type turn struct {
 	change           string         // as in "healthy after its reboot"
 	mayReboot        bool           // the turn can include a reboot
 	unprepared       bool           // the node has yet to select and download its updates
-	firstInstruction api.PatchStage // the patch stage that the agent is told to run when the turn begins, or ""
+	firstInstruction api.OrderStage // the patch stage that the agent is told to run when the turn begins, or ""
 	follow           func(*rebootRollout, *api.RolloutNode, *node)
 }
 
@@ -169,7 +169,7 @@ func (rr *rebootRollout) turnOf(entry *api.RolloutNode) turn {
 		change:           "its updates",
 		mayReboot:        !rr.rollout.Patch.NoReboot,
 		unprepared:       entry.Patch.Sources == "",
-		firstInstruction: api.PatchInstall,
+		firstInstruction: api.OrderInstall,
 		follow:           (*rebootRollout).followPatch,
 	}
 }

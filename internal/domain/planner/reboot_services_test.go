@@ -161,7 +161,7 @@ func TestRecurringPatchLeavesANodeAloneUnlessItDeclinesTheReboot(t *testing.T) {
 		r.Recurring, r.Patch = true, &api.Patch{NoReboot: noReboot}
 		p.expect(api.RolloutProgressing, "preparing preparing")
 		p.node("n1").Boot.Services.Losses = []string{"manual.service"}
-		p.answer(api.PatchPrepare, hasUpdates, "n1", "n2")
+		p.answer(api.OrderPrepare, hasUpdates, "n1", "n2")
 		p.expect(api.RolloutProgressing, want)
 		isAdvice := func(l api.PlanLine) bool {
 			return l.Attention != "" && strings.Contains(l.Text, "stop manual.service for good")

@@ -17,11 +17,11 @@ import (
 
 // A Func carries out a valid patch instruction. d is the machine's declaration, and may be nil. A Func
 // leaves the result's ID empty, because the Runner sets it.
-type Func func(i api.PatchInstruction, d *resource.Declaration) api.PatchResult
+type Func func(i api.Order, d *resource.Declaration) api.OrderResult
 
 // A ControlPlane receives the results of patch instructions.
 type ControlPlane interface {
-	LinkPatch(ctx context.Context, r api.PatchResult) error
+	LinkPatch(ctx context.Context, r api.OrderResult) error
 }
 
 // A Runner carries out one patch instruction at a time. It saves nothing to disk, because the control plane
@@ -46,9 +46,9 @@ type Runner struct {
 
 	declaration *resource.Declaration
 	plane       ControlPlane
-	newest      *api.PatchInstruction // the latest unfinished instruction; nil while idle
+	newest      *api.Order // the latest unfinished instruction; nil while idle
 	// download is the latest instruction to prepare that has begun, and abandonDownload cancels it.
-	download        api.PatchInstruction
+	download        api.Order
 	abandonDownload context.CancelFunc
 
 	abandoned context.Context // only the goroutine that carries out instructions uses it
@@ -129,7 +129,7 @@ func (r *Runner) endInstallation(mustApply bool) {
 }
 
 // Faulty returns the resources that were not as declared before the installation. Only a Func may call it,
-// and only for api.PatchInstall.
+// and only for api.OrderInstall.
 func (r *Runner) Faulty() []resource.Ref { return r.faulty }
 
 // Abandoned returns a context that ends when the current instruction should be given up. That happens only
@@ -141,7 +141,7 @@ func (r *Runner) Abandoned() context.Context { return r.abandoned }
 const applyWait = time.Hour
 
 // AwaitApply ends an installation, requests an apply, and returns that apply's result, without the lines that
-// are ok. It does not wait for the resources in Faulty. Only a Func may call it, and only for api.PatchInstall.
+// are ok. It does not wait for the resources in Faulty. Only a Func may call it, and only for api.OrderInstall.
 func (r *Runner) AwaitApply() (report resource.Report, err error) {
 	r.endInstallation(true)
 	isAwaited := func(l resource.Line) bool { return l.InProgress && !slices.Contains(r.faulty, l.Ref) }
@@ -206,7 +206,7 @@ func (r *Runner) abandonStaleDownload() {
 
 // run carries out the instruction i and reports its result. It then goes on with the newest instruction that
 // arrived while i was running, and so on until there is none.
-func (r *Runner) run(i *api.PatchInstruction) {
+func (r *Runner) run(i *api.Order) {
 	for i != nil && r.ctx.Err() == nil {
 		r.sendResult(i, r.carryOut(*i))
 		r.mu.Lock()
@@ -220,9 +220,9 @@ func (r *Runner) run(i *api.PatchInstruction) {
 
 // carryOut validates and executes one instruction, and logs its result. An installation first waits for the
 // package manager.
-func (r *Runner) carryOut(i api.PatchInstruction) (result api.PatchResult) {
+func (r *Runner) carryOut(i api.Order) (result api.OrderResult) {
 	var busyErr error
-	if i.Stage == api.PatchInstall {
+	if i.Stage == api.OrderInstall {
 		busyErr = r.beginInstallation()
 		defer r.endInstallation(false)
 	}
@@ -231,7 +231,7 @@ func (r *Runner) carryOut(i api.PatchInstruction) (result api.PatchResult) {
 	r.abandoned = abandoned
 	r.mu.Lock()
 	d := r.declaration
-	if i.Stage == api.PatchPrepare {
+	if i.Stage == api.OrderPrepare {
 		r.download, r.abandonDownload = i, abandon
 		r.abandonStaleDownload()
 	}
@@ -246,7 +246,7 @@ func (r *Runner) carryOut(i api.PatchInstruction) (result api.PatchResult) {
 	result.ID = i.ID
 	if result.Error != "" {
 		r.log("cannot " + string(i.Stage) + " " + i.Describe() + ": " + result.Error)
-	} else if i.Stage == api.PatchInstall {
+	} else if i.Stage == api.OrderInstall {
 		r.log("installed " + api.Count(result.Updates, "package update") + " for rollout " + i.Rollout)
 	}
 	return result
@@ -254,7 +254,7 @@ func (r *Runner) carryOut(i api.PatchInstruction) (result api.PatchResult) {
 
 // sendResult sends the result of i, and retries until the control plane has accepted it or has sent another
 // instruction. If the control plane rejects the result's content, it sends that rejection as the result.
-func (r *Runner) sendResult(i *api.PatchInstruction, result api.PatchResult) {
+func (r *Runner) sendResult(i *api.Order, result api.OrderResult) {
 	var delay time.Duration
 	for r.clock.Sleep(r.ctx, delay) == nil {
 		delay = backoff.Next(delay, time.Second, 30*time.Second)
@@ -268,7 +268,7 @@ func (r *Runner) sendResult(i *api.PatchInstruction, result api.PatchResult) {
 		case err == nil:
 			return
 		case api.IsCode(err, api.CodeInvalid) || api.IsCode(err, api.CodeTooLarge):
-			result = api.PatchResult{ID: i.ID, Error: "the control plane rejected its result: " + err.Error()}
+			result = api.OrderResult{ID: i.ID, Error: "the control plane rejected its result: " + err.Error()}
 		}
 	}
 }

@@ -25,21 +25,21 @@ func (bubbleClock) Go(ctx context.Context, run func(context.Context)) (stop func
 	return nil // a Runner never stops its goroutine
 }
 
-type planeFunc func(api.PatchResult) error
+type planeFunc func(api.OrderResult) error
 
-func (f planeFunc) LinkPatch(_ context.Context, r api.PatchResult) error { return f(r) }
+func (f planeFunc) LinkPatch(_ context.Context, r api.OrderResult) error { return f(r) }
 
 func TestRunner(t *testing.T) {
 	testbed.Synctest(t, func(t *testing.T) {
-		runs, results := make(chan api.PatchInstruction, 10), make(chan api.PatchResult, 10)
-		r := NewRunner(t.Context(), bubbleClock{}, func(i api.PatchInstruction, _ *resource.Declaration) api.PatchResult {
+		runs, results := make(chan api.Order, 10), make(chan api.OrderResult, 10)
+		r := NewRunner(t.Context(), bubbleClock{}, func(i api.Order, _ *resource.Declaration) api.OrderResult {
 			runs <- i
-			return api.PatchResult{}
+			return api.OrderResult{}
 		}, func() {}, func(string) {})
-		down := planeFunc(func(api.PatchResult) error { return errors.New("down") })
-		up := planeFunc(func(r api.PatchResult) error { results <- r; return nil })
+		down := planeFunc(func(api.OrderResult) error { return errors.New("down") })
+		up := planeFunc(func(r api.OrderResult) error { results <- r; return nil })
 
-		install := api.LinkResponse{Patch: &api.PatchInstruction{ID: "r/1", Stage: api.PatchInstall}}
+		install := api.LinkResponse{Patch: &api.Order{ID: "r/1", Stage: api.OrderInstall}}
 		r.Start(install, down)
 		time.Sleep(time.Minute)
 		r.Start(install, down)
@@ -52,7 +52,7 @@ func TestRunner(t *testing.T) {
 		}
 
 		synctest.Wait()
-		r.Start(api.LinkResponse{Patch: &api.PatchInstruction{ID: "r/2", Stage: api.PatchInstall, Versions: map[string]string{"-oDPkg::Pre-Invoke::=sh": "1"}}}, up)
+		r.Start(api.LinkResponse{Patch: &api.Order{ID: "r/2", Stage: api.OrderInstall, Versions: map[string]string{"-oDPkg::Pre-Invoke::=sh": "1"}}}, up)
 		if got := <-results; !strings.Contains(got.Error, "refused") || len(runs) != 1 {
 			t.Errorf("an option in place of a package: %+v", got)
 		}
@@ -61,18 +61,18 @@ func TestRunner(t *testing.T) {
 
 func TestInstallationAndAppliesTakeTurns(t *testing.T) {
 	testbed.Synctest(t, func(t *testing.T) {
-		results := make(chan api.PatchResult, 1)
-		plane := planeFunc(func(r api.PatchResult) error { results <- r; return nil })
+		results := make(chan api.OrderResult, 1)
+		plane := planeFunc(func(r api.OrderResult) error { results <- r; return nil })
 		began, mayEnd := make(chan bool, 1), make(chan bool)
 		var r *Runner
-		r = NewRunner(t.Context(), bubbleClock{}, func(api.PatchInstruction, *resource.Declaration) api.PatchResult {
+		r = NewRunner(t.Context(), bubbleClock{}, func(api.Order, *resource.Declaration) api.OrderResult {
 			began <- true
 			<-mayEnd
 			report, err := r.AwaitApply()
 			if err != nil {
-				return api.PatchResult{Error: err.Error()}
+				return api.OrderResult{Error: err.Error()}
 			}
-			return api.PatchResult{Updates: len(report.Lines)}
+			return api.OrderResult{Updates: len(report.Lines)}
 		}, func() {}, func(string) {})
 		turn := func(trigger string, lines ...resource.Line) (isHeld bool) {
 			d := new(resource.Declaration)
@@ -85,7 +85,7 @@ func TestInstallationAndAppliesTakeTurns(t *testing.T) {
 		}
 
 		turn("declaration", job("package:a"), job("file:/stuck"))
-		r.Start(api.LinkResponse{Patch: &api.PatchInstruction{ID: "r/1", Stage: api.PatchInstall}}, plane)
+		r.Start(api.LinkResponse{Patch: &api.Order{ID: "r/1", Stage: api.OrderInstall}}, plane)
 		if synctest.Wait(); len(began) > 0 {
 			t.Fatal("the installation began beside a package's job, want it to wait")
 		}
@@ -109,23 +109,23 @@ func TestInstallationAndAppliesTakeTurns(t *testing.T) {
 
 func TestOnlyADownloadGivesWayToAnotherRollout(t *testing.T) {
 	for _, c := range []struct {
-		stage    api.PatchStage
+		stage    api.OrderStage
 		next     string
 		givesWay bool
-	}{{api.PatchPrepare, "second", true}, {api.PatchPrepare, "first", false}, {api.PatchInstall, "second", false}} {
+	}{{api.OrderPrepare, "second", true}, {api.OrderPrepare, "first", false}, {api.OrderInstall, "second", false}} {
 		testbed.Synctest(t, func(t *testing.T) {
-			plane := planeFunc(func(api.PatchResult) error { return nil })
+			plane := planeFunc(func(api.OrderResult) error { return nil })
 			contexts := make(chan context.Context, 2)
 			var r *Runner
-			r = NewRunner(t.Context(), bubbleClock{}, func(api.PatchInstruction, *resource.Declaration) api.PatchResult {
+			r = NewRunner(t.Context(), bubbleClock{}, func(api.Order, *resource.Declaration) api.OrderResult {
 				contexts <- r.Abandoned()
 				<-t.Context().Done()
-				return api.PatchResult{}
+				return api.OrderResult{}
 			}, func() {}, func(string) {})
 
-			r.Start(api.LinkResponse{Patch: &api.PatchInstruction{ID: "1", Rollout: "first", Stage: c.stage}}, plane)
+			r.Start(api.LinkResponse{Patch: &api.Order{ID: "1", Rollout: "first", Stage: c.stage}}, plane)
 			abandoned := <-contexts
-			r.Start(api.LinkResponse{Patch: &api.PatchInstruction{ID: "2", Rollout: c.next, Stage: api.PatchPrepare}}, plane)
+			r.Start(api.LinkResponse{Patch: &api.Order{ID: "2", Rollout: c.next, Stage: api.OrderPrepare}}, plane)
 			if gaveWay := abandoned.Err() != nil; gaveWay != c.givesWay {
 				t.Errorf("%+v: it gave way: %v", c, gaveWay)
 			}

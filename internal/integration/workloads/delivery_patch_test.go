@@ -21,7 +21,7 @@ func TestPatchInstructions(t *testing.T) {
 		_, err := s.Planning.StartPatch(ctx, StartTime, Ada, api.PatchRequest{NodeIDs: nodes, Patch: api.Patch{Packages: []string{"--purge"}}})
 		WantCode(t, err, api.CodeInvalid)
 		r := Must[api.Rollout](t)(s.Planning.StartPatch(ctx, StartTime, api.SystemCaller, api.PatchRequest{NodeIDs: nodes}))
-		move := func(i int, step api.RebootStep, stage api.PatchStage) {
+		move := func(i int, step api.RebootStep, stage api.OrderStage) {
 			t.Helper()
 			if err := s.Planning.ChangeRollouts(ctx, StartTime, Ada, nil, func(_ *store.Tx, b *api.Blueprint) error {
 				next := &b.Rollouts[len(b.Rollouts)-1]
@@ -36,7 +36,7 @@ func TestPatchInstructions(t *testing.T) {
 		}
 		answer := func(by int, id, version string) {
 			t.Helper()
-			result := api.PatchResult{ID: id, Sources: "debian", Versions: map[string]string{"lib": version}}
+			result := api.OrderResult{ID: id, Sources: "debian", Versions: map[string]string{"lib": version}}
 			if err := s.At(StartTime, api.Caller{NodeID: nodes[by]}).LinkPatch(ctx, result); err != nil {
 				t.Fatal(err)
 			}
@@ -53,27 +53,27 @@ func TestPatchInstructions(t *testing.T) {
 			}
 		}
 
-		move(0, api.RebootPreparing, api.PatchPrepare)
+		move(0, api.RebootPreparing, api.OrderPrepare)
 		answer(1, r.Instruction(r.Nodes[0]).ID, "0") // it has no instruction
 		answer(0, r.Instruction(r.Nodes[0]).ID, "2")
-		move(1, api.RebootPreparing, api.PatchPrepare)
+		move(1, api.RebootPreparing, api.OrderPrepare)
 		answer(1, r.Instruction(r.Nodes[1]).ID, "3")
 		expect(1, "in_service patch")
 
-		move(1, api.RebootDraining, api.PatchInstall)
+		move(1, api.RebootDraining, api.OrderInstall)
 		expect(1, "quiesce patch_drained")
 		pending, err := s.Delivery.PendingUpdates(ctx, nodes[1], 99)
 		if err != nil || len(pending.Commands) > 0 || fmt.Sprint(pending.Patch.Versions) != "map[lib:2]" {
 			t.Fatalf("it must wait for the drain, and have the first version: %+v, %v", pending, err)
 		}
-		move(1, api.RebootDraining, api.PatchInstall) // another attempt
+		move(1, api.RebootDraining, api.OrderInstall) // another attempt
 		move(1, api.RebootRebooting, "")
 		expect(1, "quiesce reboot_drained")
 		move(1, api.RebootFailed, "")
 		expect(1, "in_service")
 
 		// An installation that has begun keeps its node drained, although its rollout has ended.
-		move(0, api.RebootInstalling, api.PatchInstall)
+		move(0, api.RebootInstalling, api.OrderInstall)
 		ExecSQL(t, s, `UPDATE node_commands SET delivered_at = 1`)
 		Must[api.Rollout](t)(s.Planning.SaveUndo(ctx, StartTime, Ada, r.ID, api.RolloutRequest{}))
 		expect(0, "quiesce patch_drained")

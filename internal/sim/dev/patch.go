@@ -13,11 +13,11 @@ const mirrorDownFile = "mirror-down"
 
 // patch implements patchjob.Func with the node's simulated packages. An installation takes Delays.Packages,
 // and ends with an apply of d, as on a real node.
-func (l *linkedNode) patch(i api.PatchInstruction, d *resource.Declaration) api.PatchResult {
-	if _, err := os.Stat(l.m.mirrorDown); err == nil && i.Stage == api.PatchPrepare {
-		return api.PatchResult{Error: "refreshing the package lists: the mirror is down; delete " + l.m.mirrorDown}
+func (l *linkedNode) patch(i api.Order, d *resource.Declaration) api.OrderResult {
+	if _, err := os.Stat(l.m.mirrorDown); err == nil && i.Stage == api.OrderPrepare {
+		return api.OrderResult{Error: "refreshing the package lists: the mirror is down; delete " + l.m.mirrorDown}
 	}
-	if i.Stage != api.PatchInstall {
+	if i.Stage != api.OrderInstall {
 		return l.runPackageManager(i, d)
 	}
 	_ = l.m.wire.Sleep(l.ctx, l.m.delays.Packages) // runPackageManager checks whether the boot has ended
@@ -27,7 +27,7 @@ func (l *linkedNode) patch(i api.PatchInstruction, d *resource.Declaration) api.
 		return result
 	}
 	if _, err := l.patches.AwaitApply(); err != nil {
-		return api.PatchResult{Error: "its updates are installed, but its declaration could not be applied: " + err.Error()}
+		return api.OrderResult{Error: "its updates are installed, but its declaration could not be applied: " + err.Error()}
 	}
 	return result
 }
@@ -39,11 +39,11 @@ func (l *linkedNode) requestApply() {
 
 // runPackageManager carries out i at once, unless this boot has ended. Nothing waits for a patchjob.Runner
 // to stop, so it could otherwise change the packages of the next boot.
-func (l *linkedNode) runPackageManager(i api.PatchInstruction, d *resource.Declaration) api.PatchResult {
+func (l *linkedNode) runPackageManager(i api.Order, d *resource.Declaration) api.OrderResult {
 	l.m.mu.Lock()
 	defer l.m.mu.Unlock()
 	if err := l.ctx.Err(); err != nil {
-		return api.PatchResult{Error: err.Error()}
+		return api.OrderResult{Error: err.Error()}
 	}
 	return l.node.Packages.Patch(i, d, api.ParseImageRef(l.node.Image).Name)
 }

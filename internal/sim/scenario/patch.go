@@ -36,21 +36,21 @@ const installTime = 30 * time.Second
 
 // patch implements patchjob.Func. Like the real one, it has the agent apply its declaration after an
 // installation, and report the machine's packages afterward.
-func (m *machine) patch(i api.PatchInstruction, d *resource.Declaration) api.PatchResult {
+func (m *machine) patch(i api.Order, d *resource.Declaration) api.OrderResult {
 	if m.node.Packages == nil {
 		m.offerUpdates()
 	}
-	if i.Stage == api.PatchInstall {
+	if i.Stage == api.OrderInstall {
 		m.install()
 	}
 	m.w.invariants.noteActivity(m.w)
 	result := m.node.Packages.Patch(i, d, "")
-	if i.Stage != api.PatchInstall || d == nil {
+	if i.Stage != api.OrderInstall || d == nil {
 		m.wake()
 		return result
 	}
 	if _, err := m.patches.AwaitApply(); err != nil {
-		return api.PatchResult{Error: err.Error()}
+		return api.OrderResult{Error: err.Error()}
 	}
 	return result
 }

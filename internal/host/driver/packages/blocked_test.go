@@ -118,8 +118,8 @@ func TestAptPatchRepairsEveryStateOfDpkg(t *testing.T) {
 	h := newAptPatchHost(t, deb("app", "1"))
 	resume := func(status string) {
 		h.setStatus("app", status)
-		h.instruction = api.PatchInstruction{Rollout: status}
-		h.fail(api.PatchPrepare, "interrupted at app (", "resuming the rollout")
+		h.instruction = api.Order{Rollout: status}
+		h.fail(api.OrderPrepare, "interrupted at app (", "resuming the rollout")
 		h.instruction.Repair = true
 	}
 	for _, status := range []string{"install reinstreq half-installed", "install ok half-installed", "hold reinstreq half-installed", "install ok unpacked",
@@ -136,10 +136,10 @@ func TestAptPatchRepairsEveryStateOfDpkg(t *testing.T) {
 	h.complete("app=2")
 
 	resume("deinstall ok half-installed")
-	h.fail(api.PatchInstall, "dpkg cannot finish app (half-installed)", "dpkg --remove --force-remove-reinstreq app")
+	h.fail(api.OrderInstall, "dpkg cannot finish app (half-installed)", "dpkg --remove --force-remove-reinstreq app")
 	h.offer(deb("other", "1"))
 	resume("install reinstreq half-installed")
-	h.fail(api.PatchInstall, "dpkg cannot finish app (half-installed)", "apt-get install --reinstall app")
+	h.fail(api.OrderInstall, "dpkg cannot finish app (half-installed)", "apt-get install --reinstall app")
 }
 
 func TestSourcesOfRPMs(t *testing.T) {
@@ -187,11 +187,11 @@ func TestAptPatchStaysOnItsRelease(t *testing.T) {
 	packagetest.WriteBelow(t, root, map[string]string{"etc/os-release": "ID=demo\nVERSION_ID=1\nVERSION_CODENAME=one\n"})
 	addArchive(t, root, "stable", `Origin: Demo\nCodename: two`, deb("app", "9"), deb("chosen", "9"))
 	h.offer(deb("unrelated", "1"))
-	h.fail(api.PatchPrepare, "it runs one, but apt would update app from two", root+"/stable")
+	h.fail(api.OrderPrepare, "it runs one, but apt would update app from two", root+"/stable")
 
 	addArchive(t, root, "fixes", `Origin: Demo\nCodename: one-security`, deb("app", "2"), deb("chosen", "2"))
 	h.offer(deb("unrelated", "1"))
-	h.fail(api.PatchPrepare, "it runs one, but apt would update app from two", root+"/stable")
+	h.fail(api.OrderPrepare, "it runs one, but apt would update app from two", root+"/stable")
 
 	// An administrator may take single packages from the other release.
 	packagetest.WriteBelow(t, root, map[string]string{"etc/apt/preferences.d/pins": "Package: *\nPin: release n=two\nPin-Priority: 100\n"})

@@ -15,11 +15,11 @@ func TestAptPatchNeedsACompleteInitramfs(t *testing.T) {
 	inRoot(`mkdir -p boot usr/bin && printf '#!/bin/sh\ngzip -t "$1"\n' >usr/bin/lsinitramfs && chmod +x usr/bin/lsinitramfs`)
 	inRoot("touch boot/initrd.img-" + runningKernel())
 	h.offer(deb("linux-image-amd64", "2", "#!/bin/sh", "touch $DPKG_ROOT/boot/vmlinuz-"+newer))
-	h.fail(api.PatchInstall, "/boot/initrd.img-"+newer+": it is missing", "update-initramfs -c -k "+newer)
+	h.fail(api.OrderInstall, "/boot/initrd.img-"+newer+": it is missing", "update-initramfs -c -k "+newer)
 
 	inRoot("seq 1000 | gzip | head -c 100 >boot/initrd.img-" + newer)
-	h.fail(api.PatchInstall, "lsinitramfs cannot read it")
+	h.fail(api.OrderInstall, "lsinitramfs cannot read it")
 
 	inRoot("seq 1000 | gzip >boot/initrd.img-" + newer)
-	h.succeed(api.PatchInstall)
+	h.succeed(api.OrderInstall)
 }

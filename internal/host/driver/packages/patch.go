@@ -46,7 +46,7 @@ type patchPlan struct {
 type patchRun struct {
 	*Driver
 	*patcher
-	api.PatchInstruction
+	api.Order
 	manager     *manager
 	declaration *resource.Declaration
 	dir         string // holds the plan, and the private copies of the package lists and packages
@@ -67,35 +67,35 @@ func (p *Driver) StopWith(ctx context.Context) *Driver {
 // Patch carries out the instruction i, which must be valid. d is the machine's declaration, or nil.
 // image is the name of the image with which muster booted the machine, or "". Updating a package
 // does not make it a resource that the agent manages.
-func (p *Driver) Patch(i api.PatchInstruction, d *resource.Declaration, image string) (result api.PatchResult) {
+func (p *Driver) Patch(i api.Order, d *resource.Declaration, image string) (result api.OrderResult) {
 	m, _ := p.findManager() // a machine without a supported manager has no patcher either
 	if patchers[p.name] == nil {
-		return api.PatchResult{Error: "it has neither apt nor dnf", Unsupported: true}
+		return api.OrderResult{Error: "it has neither apt nor dnf", Unsupported: true}
 	}
 	if p.wait != 0 { // 0 means that this driver must never wait for the package manager's lock
 		p.wait = patchLockWait
 	}
 	p.image = image
 	d = cmp.Or(d, new(resource.Declaration))
-	r := &patchRun{Driver: p, patcher: patchers[p.name], PatchInstruction: i, manager: m, declaration: d, kept: keptPackages(d)}
+	r := &patchRun{Driver: p, patcher: patchers[p.name], Order: i, manager: m, declaration: d, kept: keptPackages(d)}
 	r.dir = filepath.Join(p.root, r.patcher.dir)
 	r.plan = r.loadPlan()
 
 	var err error
 	switch i.Stage {
-	case api.PatchPrepare:
+	case api.OrderPrepare:
 		result.NeedsTurn, err = r.prepare()
-	case api.PatchInstall:
+	case api.OrderInstall:
 		err = r.install()
 		if err == nil {
 			err = r.checkInitramfs(runningKernel())
 		}
 		result.Reboot = r.dueReboot()
-	case api.PatchVerify:
+	case api.OrderVerify:
 		err = r.verifyReboot()
 	}
 	if err != nil {
-		return api.PatchResult{Error: err.Error(), Unsupported: errors.As(err, new(unsupportedError))}
+		return api.OrderResult{Error: err.Error(), Unsupported: errors.As(err, new(unsupportedError))}
 	}
 
 	result.Sources = r.plan.Sources
@@ -239,7 +239,7 @@ func (r *patchRun) makePlan() (err error) {
 }
 
 // identifySources returns a text that identifies the machine's distribution, architecture and set of
-// repositories, for api.PatchResult.Sources. Machines that differ only in their mirror get the same text.
+// repositories, for api.OrderResult.Sources. Machines that differ only in their mirror get the same text.
 func (r *patchRun) identifySources(s api.Software) (string, error) {
 	var sources []string
 	err := r.query(r.manager, r.listSources, " ", func(f []string) { sources = append(sources, f[0]) })

@@ -24,14 +24,14 @@ import (
 type patchHost struct {
 	*testing.T
 	packages    *Driver
-	instruction api.PatchInstruction
+	instruction api.Order
 	declaration resource.Declaration
 	image       string
 	mirrorDown  atomic.Bool
 }
 
 func newPatchHost(t *testing.T, p *Driver) *patchHost {
-	return &patchHost{T: t, packages: p, instruction: api.PatchInstruction{Rollout: "first"}}
+	return &patchHost{T: t, packages: p, instruction: api.Order{Rollout: "first"}}
 }
 
 // newAptPatchHost returns a host with these packages installed, whose only source is a security archive on a web server.
@@ -78,13 +78,13 @@ func (h *patchHost) pin(name, version string) {
 }
 
 // do carries out a stage in a new driver, as a restarted agent would.
-func (h *patchHost) do(stage api.PatchStage) api.PatchResult {
+func (h *patchHost) do(stage api.OrderStage) api.OrderResult {
 	h.instruction.Stage = stage
 	p := Driver{name: h.packages.name, root: h.packages.root, environment: h.packages.environment}
 	return p.Patch(h.instruction, &h.declaration, h.image)
 }
 
-func (h *patchHost) succeed(stage api.PatchStage) api.PatchResult {
+func (h *patchHost) succeed(stage api.OrderStage) api.OrderResult {
 	h.Helper()
 	r := h.do(stage)
 	if r.Error != "" || r.Validate() != nil {
@@ -93,7 +93,7 @@ func (h *patchHost) succeed(stage api.PatchStage) api.PatchResult {
 	return r
 }
 
-func (h *patchHost) fail(stage api.PatchStage, words ...string) {
+func (h *patchHost) fail(stage api.OrderStage, words ...string) {
 	h.Helper()
 	r := h.do(stage)
 	for _, w := range words {
@@ -104,12 +104,12 @@ func (h *patchHost) fail(stage api.PatchStage, words ...string) {
 }
 
 // complete prepares and installs, and compares the installed packages.
-func (h *patchHost) complete(want string) api.PatchResult {
+func (h *patchHost) complete(want string) api.OrderResult {
 	h.Helper()
-	if r := h.succeed(api.PatchPrepare); !r.NeedsTurn {
+	if r := h.succeed(api.OrderPrepare); !r.NeedsTurn {
 		h.Fatalf("it needs no turn: %+v", r)
 	}
-	r := h.succeed(api.PatchInstall)
+	r := h.succeed(api.OrderInstall)
 	h.expectPackages(want)
 	return r
 }
@@ -132,7 +132,7 @@ func TestAptPatchInstallsWhatWasPrepared(t *testing.T) {
 	t.Parallel()
 	h := newAptPatchHost(t, deb("lib", "1"), deb("meta", "1"), deb("pinned", "1"), deb("needs-pinned", "1"), deb("muster-host", "1"))
 	root := h.packages.root
-	if r := h.succeed(api.PatchPrepare); r.NeedsTurn || r.Updates != 0 {
+	if r := h.succeed(api.OrderPrepare); r.NeedsTurn || r.Updates != 0 {
 		t.Fatalf("without updates: %+v", r)
 	}
 	hosttest.Sh(t, "APT_CONFIG="+root+"/apt.conf apt-mark auto lib && echo mine >"+root+"/etc/lib.conf")
@@ -140,7 +140,7 @@ func TestAptPatchInstallsWhatWasPrepared(t *testing.T) {
 		deb("meta", "2", "Depends: new"), deb("new", "1"), deb("pinned", "2"), deb("needs-pinned", "2", "Depends: pinned (>= 2)"), deb("muster-host", "2"))
 	h.pin("pinned", "1")
 	h.instruction.Rollout, h.image = "second", "debian-1"
-	r := h.succeed(api.PatchPrepare)
+	r := h.succeed(api.OrderPrepare)
 	const skipped = "the kernel (it comes from image debian-1; rebuild that, and add --image), muster-host (muster has its own upgrade procedure), " +
 		"pinned (declared at 1), needs-pinned (it would change a declared package)"
 	if fmt.Sprint(r.Versions) != "map[lib:2 meta:2]" || r.Skipped != skipped {
@@ -168,16 +168,16 @@ func TestAptPatchInstallsWhatWasPrepared(t *testing.T) {
 		t.Errorf("left behind: %q", left)
 	}
 
-	h.fail(api.PatchVerify, "did not put the updates into effect")
+	h.fail(api.OrderVerify, "did not put the updates into effect")
 	h.reboot()
-	if h.succeed(api.PatchVerify); h.succeed(api.PatchPrepare).NeedsTurn {
+	if h.succeed(api.OrderVerify); h.succeed(api.OrderPrepare).NeedsTurn {
 		t.Error("the finished rollout asks for another turn")
 	}
 	hosttest.Sh(t, "rm -r "+root+"/"+patchers["apt"].dir)
-	h.fail(api.PatchVerify, "its reboot undid its updates")
+	h.fail(api.OrderVerify, "its reboot undid its updates")
 
 	h.instruction.Packages = []string{"linux"}
-	h.fail(api.PatchPrepare, "cannot update its kernel", "--image")
+	h.fail(api.OrderPrepare, "cannot update its kernel", "--image")
 }
 
 // The machine that runs the test keeps its kernel, like a node whose boot loader ignores the new one.
@@ -192,13 +192,13 @@ func TestAptPatchOfKernelThatIsNotBooted(t *testing.T) {
 	}
 	for range 2 { // resuming the rollout tries again
 		h.reboot()
-		h.fail(api.PatchVerify, "instead of "+newer, "boot loader")
-		if r := h.succeed(api.PatchInstall); r.Reboot != "kernel "+newer+" is installed" {
+		h.fail(api.OrderVerify, "instead of "+newer, "boot loader")
+		if r := h.succeed(api.OrderInstall); r.Reboot != "kernel "+newer+" is installed" {
 			t.Errorf("%+v", r)
 		}
 	}
 	h.instruction.Rollout = "second"
-	if r := h.succeed(api.PatchPrepare); r.NeedsTurn || !strings.Contains(r.Skipped, "kernel "+newer) {
+	if r := h.succeed(api.OrderPrepare); r.NeedsTurn || !strings.Contains(r.Skipped, "kernel "+newer) {
 		t.Errorf("another rollout must report the kernel, and not reboot for it: %+v", r)
 	}
 }
@@ -210,15 +210,15 @@ func TestAptPatchAfterDeclinedReboot(t *testing.T) {
 	h.instruction.NoReboot = true
 	h.complete("app=2")
 	h.instruction.Rollout = "second"
-	if h.succeed(api.PatchPrepare).NeedsTurn || !h.packages.Collect().NeedsReboot() {
+	if h.succeed(api.OrderPrepare).NeedsTurn || !h.packages.Collect().NeedsReboot() {
 		t.Error("it must take no turn, and still need a reboot")
 	}
-	h.instruction = api.PatchInstruction{Rollout: "third"}
+	h.instruction = api.Order{Rollout: "third"}
 	if r := h.complete("app=2"); r.Reboot != installedReason {
 		t.Errorf("%+v", r)
 	}
 	h.reboot()
-	if h.succeed(api.PatchVerify); h.packages.Collect().NeedsReboot() {
+	if h.succeed(api.OrderVerify); h.packages.Collect().NeedsReboot() {
 		t.Error("it needs another reboot")
 	}
 }
@@ -233,10 +233,10 @@ func TestAptPatchRebootsOnceForWhatEveryBootAsksFor(t *testing.T) {
 	}
 	h.reboot()
 	ask()
-	h.succeed(api.PatchVerify)
+	h.succeed(api.OrderVerify)
 	for _, rollout := range []string{"first", "second", "third"} {
 		h.instruction.Rollout = rollout
-		if r := h.succeed(api.PatchPrepare); r.NeedsTurn || !strings.Contains(r.Skipped, "/run/reboot-required") {
+		if r := h.succeed(api.OrderPrepare); r.NeedsTurn || !strings.Contains(r.Skipped, "/run/reboot-required") {
 			t.Errorf("%s: %+v", rollout, r)
 		}
 	}
@@ -255,14 +255,14 @@ func TestAptPatchQuotesAFailedScript(t *testing.T) {
 	t.Parallel()
 	h := newAptPatchHost(t, deb("app", "1"))
 	h.offer(deb("app", "2", "#!/bin/sh", "echo no such user >&2; exit 1"))
-	h.fail(api.PatchInstall, "error processing package app", "after printing: no such user")
+	h.fail(api.OrderInstall, "error processing package app", "after printing: no such user")
 }
 
 func TestAptPatchQuotesTheCauseBeforeAScriptsAdvice(t *testing.T) {
 	t.Parallel()
 	h := newAptPatchHost(t, deb("app", "1"))
 	h.offer(deb("app", "2", "#!/bin/sh", "echo the disk is gone; echo; echo choose another; exit 1"))
-	h.fail(api.PatchInstall, "after printing: the disk is gone choose another")
+	h.fail(api.OrderInstall, "after printing: the disk is gone choose another")
 }
 
 func TestAptPatchFollowsFixedVersions(t *testing.T) {
@@ -271,9 +271,9 @@ func TestAptPatchFollowsFixedVersions(t *testing.T) {
 	h.offer(deb("a", "2", "Source: both"), deb("a", "4", "Source: both"), deb("b", "4", "Source: both"), deb("c", "2"))
 	h.instruction.Packages = []string{"both"}
 	h.instruction.Versions = map[string]string{"a": "5"}
-	h.fail(api.PatchInstall, "offers a 4, but the rollout installs 5")
+	h.fail(api.OrderInstall, "offers a 4, but the rollout installs 5")
 	h.instruction.Versions = map[string]string{"a": "3"}
-	h.fail(api.PatchInstall, "moved on from a 3", "start another")
+	h.fail(api.OrderInstall, "moved on from a 3", "start another")
 	h.instruction.Versions = map[string]string{"a": "2", "b": "2", "c": "2"}
 	if r := h.complete("a=2 b=2 c=1"); r.Skipped != "b (its update is newer than this rollout)" {
 		t.Errorf("%+v", r)
@@ -284,7 +284,7 @@ func TestAptPatchLeavesOutWhatWasRemovedBeforeItsTurn(t *testing.T) {
 	t.Parallel()
 	h := newAptPatchHost(t, deb("app", "1"), deb("removed", "1"))
 	h.offer(deb("app", "2"), deb("removed", "2"))
-	h.succeed(api.PatchPrepare)
+	h.succeed(api.OrderPrepare)
 	hosttest.Sh(t, "dpkg --root="+h.packages.root+" --log=/dev/null --purge removed")
 	if r := h.complete("app=2"); r.Updates != 1 || r.Skipped != "removed (not installed)" {
 		t.Errorf("%+v", r)
@@ -296,31 +296,31 @@ func TestAptPatchFailuresAndRetries(t *testing.T) {
 	h := newAptPatchHost(t, deb("app", "1"), deb("other", "1"))
 	root := h.packages.root
 	h.offer(deb("app", "2", "Conflicts: other"))
-	h.fail(api.PatchPrepare, "would remove other")
+	h.fail(api.OrderPrepare, "would remove other")
 
 	h.offer(deb("app", "2", "#!/bin/sh", "if rm $DPKG_ROOT/crash; then kill -9 $PPID; fi"))
 	hosttest.Sh(t, "echo app hold | dpkg --root="+root+" --set-selections")
-	h.fail(api.PatchPrepare, "a hold prevents the update of app", "apt-mark unhold")
+	h.fail(api.OrderPrepare, "a hold prevents the update of app", "apt-mark unhold")
 	hosttest.Sh(t, "echo app install | dpkg --root="+root+" --set-selections")
 
 	h.mirrorDown.Store(true)
-	h.fail(api.PatchPrepare, "503", "check the node's gateway, resolver and mirror")
+	h.fail(api.OrderPrepare, "503", "check the node's gateway, resolver and mirror")
 	h.mirrorDown.Store(false)
 
 	packagetest.WriteBelow(t, root, map[string]string{"crash": ""})
-	h.succeed(api.PatchPrepare)
-	h.fail(api.PatchInstall, "dpkg did not finish", "the next attempt completes")
+	h.succeed(api.OrderPrepare)
+	h.fail(api.OrderInstall, "dpkg did not finish", "the next attempt completes")
 
 	// Another rollout finds the interrupted run, and completes it only in the node's turn.
 	h.instruction.Rollout = "second"
-	h.fail(api.PatchPrepare, "dpkg was interrupted", "resuming the rollout")
+	h.fail(api.OrderPrepare, "dpkg was interrupted", "resuming the rollout")
 	h.instruction.Repair = true
-	h.succeed(api.PatchPrepare)
+	h.succeed(api.OrderPrepare)
 	h.expectPackages("other=1")
 	h.complete("app=2 other=1")
 
 	hosttest.Sh(t, "rm "+root+"/repo/Release "+root+"/var/lib/apt/lists/*Release")
-	if h.instruction.Rollout = "third"; !h.do(api.PatchPrepare).Unsupported {
+	if h.instruction.Rollout = "third"; !h.do(api.OrderPrepare).Unsupported {
 		t.Error("it claims to install security updates without a source of them")
 	}
 }
@@ -348,9 +348,9 @@ func TestPatchInside(t *testing.T) {
 	t.Run("apt with a full disk", func(t *testing.T) {
 		h := newAptPatchHost(t, deb("app", "1"))
 		h.offer(deb("app", "2"))
-		dirs := map[api.PatchStage]string{api.PatchPrepare: "/var/lib/apt", api.PatchInstall: "/etc"}
+		dirs := map[api.OrderStage]string{api.OrderPrepare: "/var/lib/apt", api.OrderInstall: "/etc"}
 		// The order matters, because lists that are already up to date need no space.
-		for _, stage := range []api.PatchStage{api.PatchPrepare, api.PatchInstall} {
+		for _, stage := range []api.OrderStage{api.OrderPrepare, api.OrderInstall} {
 			dir := h.packages.root + dirs[stage]
 			hosttest.Sh(t, fmt.Sprintf("cp -a %s /opt/copy && mount -t tmpfs -o size=16m tmpfs %[1]s && cp -aT /opt/copy %[1]s && rm -r /opt/copy", dir))
 			t.Cleanup(func() { hosttest.Sh(t, "umount "+dir) })
@@ -368,7 +368,7 @@ func TestPatchInside(t *testing.T) {
 		hosttest.Sh(t, "mkdir "+boot+" && mount -t tmpfs -o size=2m tmpfs "+boot)
 		t.Cleanup(func() { hosttest.Sh(t, "umount "+boot) })
 		h.offer(deb("linux-image-amd64", "2", "#!/bin/sh", "cd "+boot+"; touch vmlinuz-"+newer+"; cat /dev/zero >initrd.img-"+newer+"; true"))
-		h.fail(api.PatchInstall, "its file system is full")
+		h.fail(api.OrderInstall, "its file system is full")
 	})
 	t.Run("dnf", testDnfPatch)
 }
@@ -416,18 +416,18 @@ func testDnfPatch(t *testing.T) {
 	h.pin("pinned", "1-1")
 
 	configure("excludepkgs=lib\n")
-	h.fail(api.PatchPrepare, "a hold prevents the update of lib", "excludepkgs")
+	h.fail(api.OrderPrepare, "a hold prevents the update of lib", "excludepkgs")
 	configure("")
 	h.mirrorDown.Store(true)
-	h.fail(api.PatchPrepare, "mirror")
+	h.fail(api.OrderPrepare, "mirror")
 	h.mirrorDown.Store(false)
 	hosttest.Sh(t, "mount -o remount,size=1m /var/lib/dnf && ! cat /dev/zero >/var/lib/dnf/filler")
-	h.fail(api.PatchPrepare, "a disk is full")
+	h.fail(api.OrderPrepare, "a disk is full")
 	hosttest.Sh(t, "rm /var/lib/dnf/filler && mount -o remount,size=100m /var/lib/dnf && rpm -i --justdb --force /opt/repo/noarch/plain-2*")
-	h.fail(api.PatchPrepare, "rpm was interrupted", "dnf remove --duplicates")
+	h.fail(api.OrderPrepare, "rpm was interrupted", "dnf remove --duplicates")
 	hosttest.Sh(t, "rpm -e --justdb plain-2")
 
-	r := h.succeed(api.PatchPrepare)
+	r := h.succeed(api.OrderPrepare)
 	if fmt.Sprint(r.Versions) != "map[lib:2-1]" || r.Skipped != "pinned (declared at 1-1), user (it would change a declared package)" {
 		t.Fatalf("%+v", r)
 	}
@@ -435,21 +435,21 @@ func testDnfPatch(t *testing.T) {
 	packagetest.MustRefresh(t, h.packages)
 	h.mirrorDown.Store(true)
 	h.complete("lib=2-1 new=1-1 pinned=1-1 plain=1-1 user=1-1")
-	h.succeed(api.PatchInstall)
+	h.succeed(api.OrderInstall)
 	ran, conf, theirs := h.read("opt/ran"), h.read("etc/opt/lib.conf"), h.read("etc/opt/lib.conf.rpmnew")
 	if ran != "online" || conf != "mine\n" || theirs != "2\n" {
 		t.Errorf("the script ran with %q, the configuration is %q, and the package's is %q", ran, conf, theirs)
 	}
 
 	h.mirrorDown.Store(false)
-	h.instruction = api.PatchInstruction{Rollout: "second"}
-	h.fail(api.PatchPrepare, "would remove plain")
+	h.instruction = api.Order{Rollout: "second"}
+	h.fail(api.OrderPrepare, "would remove plain")
 	h.instruction.Packages = []string{"plain"}
 	h.complete("lib=2-1 new=1-1 pinned=1-1 plain=2-1 user=1-1")
 
 	offerFixes(t, "new 2\nRequires: missing")
-	h.instruction = api.PatchInstruction{Rollout: "third", Patch: api.Patch{Packages: []string{"new"}}}
-	if r := h.succeed(api.PatchPrepare); r.Updates != 0 || !strings.HasPrefix(r.Skipped, "new (kept back; see dnf upgrade") {
+	h.instruction = api.Order{Rollout: "third", Patch: api.Patch{Packages: []string{"new"}}}
+	if r := h.succeed(api.OrderPrepare); r.Updates != 0 || !strings.HasPrefix(r.Skipped, "new (kept back; see dnf upgrade") {
 		t.Errorf("with a missing dependency: %+v", r)
 	}
 }

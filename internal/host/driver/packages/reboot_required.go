@@ -101,7 +101,7 @@ func (r *patchRun) dueReboot() string {
 	return strings.Join(reasons, "; ")
 }
 
-// survivorNotes returns a note for api.PatchResult.Skipped about each reason for a reboot that an earlier
+// survivorNotes returns a note for api.OrderResult.Skipped about each reason for a reboot that an earlier
 // reboot did not remove.
 func (r *patchRun) survivorNotes() (notes []string) {
 	for _, cause := range r.rebootCauses(runningKernel()) {
