@@ -84,6 +84,8 @@ type NodeImpact struct {
 	// Lost lists the services and workloads that would not start again after a reboot; see
 	// Services.Losses.
 	Lost []string `json:"lost,omitempty"`
+	// Leftovers names the old kernels that a patch would remove, or the old roots that an image upgrade would.
+	Leftovers Leftovers `json:"leftovers,omitzero"`
 	// Other lists other effects, as in "run the pending command reboot".
 	Other []string `json:"other,omitempty"`
 }

@@ -100,6 +100,8 @@ type PatchRequest struct {
 	// GiveUp lists, by node ID, the services and workloads whose loss in a reboot is accepted. See
 	// RebootRequest.GiveUp.
 	GiveUp map[string][]string `json:"give_up,omitempty"`
+	// Remove lists, by node ID, the old kernels and roots to remove. See RebootRequest.Remove.
+	Remove map[string]Leftovers `json:"remove,omitempty"`
 }
 
 // Validate returns a CodeInvalid problem unless r is well-formed.

@@ -25,6 +25,9 @@ type RebootRequest struct {
 	// reboot, and whose loss a person has accepted; see NodeImpact.Lost. The rollout halts before
 	// it reboots a node that would lose anything else.
 	GiveUp map[string][]string `json:"give_up,omitempty"`
+	// Remove lists, by node ID, the leftovers that the preview has named; see NodeImpact.Leftovers. The rollout
+	// removes nothing else, and keeps whatever a boot has come to need since.
+	Remove map[string]Leftovers `json:"remove,omitempty"`
 }
 
 // A ForceRebootRequest reboots nodes at once, without draining them and regardless of the
@@ -143,6 +146,8 @@ type RolloutNode struct {
 	// must not be modified.
 	Difference []string `json:"difference,omitempty"`
 	GivenUp    []string `json:"given_up,omitempty"`
+	// Remove names the leftovers that the node's turn removes.
+	Remove Leftovers `json:"remove,omitzero"`
 	// FailedUnits names the units whose logs explain why the node failed its verification. They are among
 	// Difference, or are needed by a unit in it.
 	FailedUnits []string `json:"failed_units,omitempty"`

@@ -1,5 +1,12 @@
 package api
 
+import (
+	"encoding/hex"
+	"slices"
+
+	"muster.internal/api/resource"
+)
+
 // The requirements of a node's turn in a rollout.
 const (
 	RequireKernel      RequirementName = "kernel"       // the next kernel has a readable initramfs and a boot entry
@@ -14,10 +21,14 @@ const (
 type TurnCheck struct {
 	// Requirements holds the requirements that apply to the turn. Anything doubtful is unchecked.
 	Requirements Requirements `json:"requirements"`
-	// Unmet names the object of each fault, such as "web.service" or "fstab:/srv". Unlike the text of a fault,
-	// the name is the same in every check, so a person who has accepted it is not asked again.
+	// Unmet names the object of each fault that is not in Order.Accepted, such as "web.service" or "fstab:/srv".
+	// Unlike the text of a fault, the name is the same in every check, so a person is asked only once.
 	Unmet []string `json:"unmet,omitempty"`
 }
+
+// MaxCheckNotes limits the faults, and the unchecked parts, that a TurnCheck lists for one requirement. Further
+// faults appear once the first have been repaired or accepted.
+const MaxCheckNotes = 5
 
 // MaxLeftovers limits each list of Leftovers.
 const MaxLeftovers = 64
@@ -30,4 +41,38 @@ type Leftovers struct {
 	// Roots names the root file systems of older images, each by the SHA-256 of its archive. An image upgrade
 	// can remove them.
 	Roots []string `json:"roots,omitempty"`
+}
+
+// IsZero reports whether l names nothing.
+func (l Leftovers) IsZero() bool { return len(l.Kernels)+len(l.Roots) == 0 }
+
+// Validate returns a CodeInvalid problem unless l is well-formed.
+func (l Leftovers) Validate() error {
+	isNoPackage := func(name string) bool { return !resource.IsPackageName(name) }
+	isNoRoot := func(name string) bool {
+		sum, err := hex.DecodeString(name)
+		return err != nil || len(sum) != 32
+	}
+	switch {
+	case max(len(l.Kernels), len(l.Roots)) > MaxLeftovers:
+		return Invalid("remove", "name at most %d kernel packages and %[1]d roots for a node", MaxLeftovers)
+	case slices.ContainsFunc(l.Kernels, isNoPackage), slices.ContainsFunc(l.Roots, isNoRoot):
+		return Invalid("remove", "name each kernel by its packages, and each root by its SHA-256, as a dry run does")
+	}
+	return nil
+}
+
+// Leftovers returns, by node ID, what the previewed rollout would remove. The result can be passed as
+// RebootRequest.Remove. It is nil if nothing would be removed.
+func (p ImpactPreview) Leftovers() (all map[string]Leftovers) {
+	for _, n := range p.Nodes {
+		if n.Leftovers.IsZero() {
+			continue
+		}
+		if all == nil {
+			all = map[string]Leftovers{}
+		}
+		all[n.ID] = n.Leftovers
+	}
+	return all
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -77,6 +78,8 @@ type Confirmation struct {
 	// GiveUp lists, by node ID, the services and workloads whose loss in a reboot the user has
 	// accepted. It holds only the losses that the preview has shown.
 	GiveUp map[string][]string
+	// Remove lists, by node ID, the old kernels and roots that the preview has named.
+	Remove map[string]api.Leftovers
 }
 
 // A Hardware identifies the machine or disk whose serial number or ID a user must type to confirm
@@ -157,12 +160,14 @@ func (a *App) Confirm(c *cobra.Command, change Change) (agreed Confirmation, err
 				return err
 			}
 		}
+		deletesRoots := false
 		if change.GivesUp && preview != nil {
-			agreed.GiveUp = preview.Impact.Losses()
+			agreed.GiveUp, agreed.Remove = preview.Impact.Losses(), preview.Impact.Leftovers()
+			deletesRoots = slices.ContainsFunc(preview.Impact.Nodes, func(n api.NodeImpact) bool { return len(n.Leftovers.Roots) > 0 })
 		}
-		// Ask about the workloads that would not survive a reboot, unless there are several targets, for
+		// Ask about the workloads and files that would not survive a reboot, unless there are several targets, for
 		// which confirmSelection has already asked.
-		asksForLosses := len(agreed.GiveUp) > 0 && a.Flags.Selection == nil
+		asksForLosses := (len(agreed.GiveUp) > 0 || deletesRoots) && a.Flags.Selection == nil
 		// Ask before overriding the disruption budget, unless the command has a prompt of its own.
 		asksForOverride := change.overridesBudget(preview) && !trait.Has(c, trait.Prompting)
 		if len(change.Gated) > 0 || asksForLosses || asksForOverride {

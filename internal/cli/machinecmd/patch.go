@@ -31,9 +31,10 @@ reboots, and is checked. A node with nothing to install is left alone, unless it
 With --no-reboot, services restart only as their package scripts and restart_on say. The node
 is reported as needing a reboot until it has had one.
 
-No package is removed, and changed configuration files are kept. A package with a declared
-exact version is skipped and reported. A held package, a full disk, a dead mirror or an
-interrupted dpkg halts the rollout; fix the cause, then run "muster rollout resume".
+Only the old kernels that the preview names are removed, and changed configuration files are
+kept. A package with a declared exact version is skipped and reported. A held package, a full
+disk, a dead mirror, an interrupted dpkg or a node that could not boot again halts the rollout;
+fix the cause, then run "muster rollout resume".
 
 A node that runs one of muster's images keeps its updates until it gets another image, but
 its kernel comes from the image. With --image, such nodes reboot into that image instead.
@@ -95,7 +96,7 @@ func startPatch(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject strin
 	change := cmdutil.Change{Action: action, GivesUp: true}
 	change.Details = func(w io.Writer) { printSelectedUpdates(c.Context(), a, w, f, req) }
 	r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Rollout, error) {
-		req.GiveUp = change.Agreed.GiveUp
+		req.GiveUp, req.Remove = change.Agreed.GiveUp, change.Agreed.Remove
 		return f.PatchNodes(ctx, req)
 	})
 	if err != nil {

@@ -27,6 +27,7 @@ func machineReboot(a *cmdutil.App) *cobra.Command {
 		Long: `Start a rollout that drains each node, reboots it, and checks its image, services and health.
 One node goes first, as the canary; the rest follow as the disruption budget allows. A node
 that was cordoned or drained returns to that state. Disconnected nodes are deferred.
+If a node finds that it could not boot again, the rollout halts before the node is drained.
 
 With --image, the nodes boot that image, and those that already run it are left alone.
 If a node does not return within the deadline, or returns with another image or
@@ -36,8 +37,8 @@ unhealthy, the rollout halts and the node is assigned its previous image again. 
 A node with EFI partitions falls back to the image on its disks if the new one does not
 link. The command refuses a node that needs the network and that no booter would serve.
 
---now is the emergency override. It reboots all the nodes at once without draining
-them, and is recorded in the audit log. If this interrupts placements, it asks
+--now is the emergency override. It reboots all the nodes at once without checking or
+draining them, and is recorded in the audit log. If this interrupts placements, it asks
 first. A disconnected agent reboots if it reconnects within 20 minutes.`,
 		Example: `  muster machine reboot 8CX2P53 --reason "kernel update" --wait
   muster machine reboot --selector rack=r1 --image debian-13-3 --wait
@@ -147,7 +148,7 @@ func startReboot(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject stri
 	}
 	change := cmdutil.Change{Action: action, GivesUp: true}
 	r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Rollout, error) {
-		req.GiveUp = change.Agreed.GiveUp // the services and workloads that the user has agreed to lose
+		req.GiveUp, req.Remove = change.Agreed.GiveUp, change.Agreed.Remove // what the user has agreed to lose
 		return f.RebootNodes(ctx, req)
 	})
 	if err != nil {

@@ -265,8 +265,8 @@ again if the failure persists. For a completed rollout, try again on the nodes t
 got its version later and reverted it. For a completed rollback of a secret, label,
 value or list, try the new one again.
 
---confirm gives up the services that a halted reboot or patch has named, on
-that node only. The reason of the halt has the code.
+--confirm accepts the lost services or unmet requirements that a halted reboot or
+patch has named, on that node only. The reason of the halt has the code.
 
 --ignore-windows lets a rollout of reboots or patches go on outside the maintenance
 windows, within the rest of the budget. It needs --reason.
@@ -322,7 +322,7 @@ impact and asks first. To end either override, pause the rollout and resume it.`
 		}),
 	}
 	c.Flags().BoolVar(&req.Force, "force", false, "ignore the disruption budget, the batch size and failures")
-	c.Flags().StringSliceVar(&req.AcceptDifferences, "confirm", nil, "give up the services that the halt named with this `code` (repeatable)")
+	c.Flags().StringSliceVar(&req.AcceptDifferences, "confirm", nil, "accept what the halt named with this `code` (repeatable)")
 	c.Flags().BoolVar(&req.IgnoreWindows, "ignore-windows", false, "do not wait for a maintenance window")
 	c.Flags().StringVar(&req.Reason, "reason", "", optionalReasonUsage+" (required with an override)")
 	return c

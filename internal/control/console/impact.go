@@ -24,6 +24,9 @@ func (d *dialog) previewImpact(send func(context.Context) error) {
 	if losses := d.impact.Losses(); losses != nil {
 		d.Revision += fmt.Sprint(losses)
 	}
+	if leftovers := d.impact.Leftovers(); leftovers != nil {
+		d.Revision += fmt.Sprint(leftovers)
+	}
 	for _, i := range d.impact.Modules {
 		if i.Ended > 0 {
 			d.Revision += fmt.Sprint(i.Module, i.Ended, i.Nodes, i.Effect != nil && i.Effect.LastCopy)

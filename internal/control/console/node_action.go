@@ -420,6 +420,7 @@ func buildPatch(r *request, d *dialog, s machineSelection) error {
 		return d.startRollout(ctx, "patch", request.NodeIDs, func(ids []string) (api.Rollout, error) {
 			request.NodeIDs = ids
 			request.GiveUp = orZero(d.impact).Losses() // accepts the losses that the dialog's preview showed
+			request.Remove = orZero(d.impact).Leftovers()
 			return r.api.PatchNodes(ctx, request)
 		})
 	}
@@ -466,6 +467,7 @@ func buildReboot(r *request, d *dialog, s machineSelection) error {
 		return d.startRollout(ctx, "reboot", request.NodeIDs, func(ids []string) (api.Rollout, error) {
 			request.NodeIDs = ids
 			request.GiveUp = orZero(d.impact).Losses() // accepts the losses that the dialog's preview showed
+			request.Remove = orZero(d.impact).Leftovers()
 			return r.api.RebootNodes(ctx, request)
 		})
 	}

@@ -39,8 +39,8 @@ func (s *Service) Preview(ctx context.Context, w planner.WhatIf) (d planner.Chan
 			return d, err
 		}
 	}
-	if w.Reboots() {
-		if err := s.addLosses(ctx, &d.Impact); err != nil {
+	if w.Event == planner.WhatIfReboot {
+		if err := s.addTurnEffects(ctx, &d.Impact, w); err != nil {
 			return d, err
 		}
 	}

@@ -119,6 +119,11 @@ func (s *Service) startNodeRollout(
 	if req.DeadlineSeconds < 0 || req.DeadlineSeconds > int(api.MaxRebootDeadline/time.Second) {
 		return r, api.Invalid("deadline_seconds", "must be between 1 second and %v", api.MaxRebootDeadline)
 	}
+	for _, leftovers := range req.Remove {
+		if err := leftovers.Validate(); err != nil {
+			return r, err
+		}
+	}
 	if req.Image != "" {
 		if err := by.Require(api.ActBootContent, "change the image that nodes boot"); err != nil {
 			return r, err
@@ -180,8 +185,11 @@ func (s *Service) addNodeRollout(t *store.Tx, b *api.Blueprint, req api.RebootRe
 		n := nodes[nodeID]
 		entry := api.RolloutNode{ID: n.ID, Title: n.Title(), Step: api.RebootPending}
 		entry.GivenUp = slices.Compact(slices.Sorted(slices.Values(req.GiveUp[n.ID])))
+		if patch != nil {
+			entry.Remove.Kernels = req.Remove[n.ID].Kernels
+		}
 		if netbooted[nodeID] {
-			entry.Image = r.Image
+			entry.Image, entry.Remove.Roots = r.Image, req.Remove[n.ID].Roots
 		} else if image.Digest != "" && patch == nil {
 			return r, api.Problemf(api.CodeConflict, "cannot change the image of node %s: it boots an installed system, not an image; "+
 				"leave it out, for example by adding the term image to the selector", n.Title())

@@ -72,6 +72,9 @@ func findServices(r *nodeScope) (map[string]planner.Services, error) {
 			return fmt.Errorf("services of node %s: %w", id, err)
 		}
 		s := planner.Services{Reported: true, Unchecked: now.Unchecked, Losses: now.Losses(foreign[id])}
+		if now.Leftovers.Validate() == nil { // otherwise a request that names them would be refused for all its nodes
+			s.Leftovers = now.Leftovers
+		}
 		// The full lists are kept only for a node whose turn has begun, to save memory.
 		if before != "" {
 			s.Now = now
@@ -167,9 +170,9 @@ func acceptDifferences(r *api.Rollout, codes []string) error {
 	return nil
 }
 
-// addLosses adds to a preview the services and workloads that would not start again after a reboot of its
-// nodes. Unless there are too many nodes, it first asks their agents for current reports.
-func (s *Service) addLosses(ctx context.Context, p *api.ImpactPreview) error {
+// addTurnEffects adds to the preview of the reboot or patch w what it would remove from its nodes, and what would
+// not start again there. Unless there are too many nodes, it first asks their agents for current reports.
+func (s *Service) addTurnEffects(ctx context.Context, p *api.ImpactPreview, w planner.WhatIf) error {
 	ids := map[string]bool{}
 	for _, n := range p.Nodes {
 		ids[n.ID] = true
@@ -183,6 +186,45 @@ func (s *Service) addLosses(ctx context.Context, p *api.ImpactPreview) error {
 			return err
 		}
 	}
+	if w.Reboots() {
+		addLosses(p, services)
+	}
+	return s.Snapshot(ctx, "reading the nodes' images", func(r *db.ReadTx) error { return addLeftovers(r, p, services, w) })
+}
+
+// addLeftovers adds to a preview the old kernels that a patch removes, and the old roots that an image upgrade does.
+func addLeftovers(from db.Querier, p *api.ImpactPreview, services map[string]planner.Services, w planner.WhatIf) (err error) {
+	var image api.Image
+	if w.Image != "" {
+		if image, err = findBootableImage(from, w.Image); err != nil {
+			return err
+		}
+	}
+	isNewRoot := func(name string) bool {
+		return slices.ContainsFunc(image.RootArchives(), func(a api.RootArchive) bool { return a.Name == name })
+	}
+	for i := range p.Nodes {
+		n := &p.Nodes[i]
+		reported := services[n.ID].Leftovers
+		if w.Patch != nil {
+			n.Leftovers.Kernels = reported.Kernels
+		}
+		if w.Image == "" || len(reported.Roots) == 0 {
+			continue
+		}
+		link, err := store.FindLink(from, n.ID)
+		if err != nil {
+			return err
+		}
+		if link != nil && link.Image.Digest != image.Digest { // a node that runs the image is left alone
+			n.Leftovers.Roots = slices.DeleteFunc(slices.Clone(reported.Roots), isNewRoot)
+		}
+	}
+	return nil
+}
+
+// addLosses adds to a preview the services and workloads that would not start again after a reboot of its nodes.
+func addLosses(p *api.ImpactPreview, services map[string]planner.Services) {
 	var unchecked, unreported []string
 	for i := range p.Nodes {
 		n := &p.Nodes[i]
@@ -202,7 +244,6 @@ func (s *Service) addLosses(ctx context.Context, p *api.ImpactPreview) error {
 		p.Unchecked = append(p.Unchecked,
 			"which services would start again on "+api.JoinNames(unchecked)+", whose units cannot be read from systemd")
 	}
-	return nil
 }
 
 // readServices returns the reported services of the nodes with the given IDs; see findServices.

@@ -74,6 +74,13 @@ var exceptions = map[field]limit{
 	fieldOf[api.Services]("Installed"): {items: api.MaxUnits},
 	fieldOf[api.Services]("Declared"):  {items: api.MaxUnits},
 
+	fieldOf[api.Leftovers]("Kernels"):      {text: 128, items: api.MaxLeftovers},
+	fieldOf[api.Leftovers]("Roots"):        {text: 64, items: api.MaxLeftovers},
+	fieldOf[api.TurnCheck]("Requirements"): {items: 8},
+	fieldOf[api.TurnCheck]("Unmet"):        {items: 8 * api.MaxCheckNotes},
+	fieldOf[api.Requirement]("Faults"):     {items: api.MaxCheckNotes},
+	fieldOf[api.Requirement]("Unchecked"):  {items: api.MaxCheckNotes},
+
 	fieldOf[api.ModuleCertificateRequest]("CSR"): {verbatim: true},
 	fieldOf[api.ModuleCertificateRequest]("CRL"): {verbatim: true},
 

@@ -56,7 +56,7 @@ func DescribeImpact(p api.ImpactPreview, shownImpacts ...api.Impact) (t ImpactTe
 		}
 	}
 	changesResources := slices.ContainsFunc(p.Nodes, func(n api.NodeImpact) bool {
-		return len(n.Removed)+len(n.Changed)+len(n.Stopped)+len(n.Restarted)+len(n.Lost)+len(n.Other) > 0
+		return len(n.Removed)+len(n.Changed)+len(n.Stopped)+len(n.Restarted)+len(n.Lost)+len(n.Leftovers.Roots)+len(n.Other) > 0
 	})
 	// An impact changes no placement if it concerns only data that ended placements have left behind.
 	changesPlacements := slices.ContainsFunc(p.Modules, func(impact api.Impact) bool {
@@ -223,6 +223,12 @@ func (t *ImpactText) addNodes(nodes []api.NodeImpact) {
 		if len(n.Lost) > 0 {
 			// The list is not shortened, because the operator's confirmation gives up each of these workloads.
 			add(true, "a reboot stops for good: "+api.JoinList(n.Lost))
+		}
+		if kernels := n.Leftovers.Kernels; len(kernels) > 0 {
+			add(false, "the patch removes old kernels: "+api.JoinList(kernels))
+		}
+		for _, root := range n.Leftovers.Roots {
+			add(true, "the upgrade deletes the root of an older image, with any files that were left in it: /"+api.PoolName+"/roots/"+root)
 		}
 		for _, effect := range n.Other {
 			add(true, effect)

@@ -34,6 +34,7 @@ type Services struct {
 	Reported  bool     // the agent has reported its services
 	Unchecked string   // why it could not list them, or ""
 	Losses    []string // the workloads that a reboot would stop for good; see api.Services.Losses
+	Leftovers api.Leftovers
 	// Before is the report from when a rollout began to reboot or patch the node, and Now is the latest
 	// report. Both are nil unless a rollout is working on the node.
 	Before, Now *api.Services

@@ -188,6 +188,10 @@ func TestAttention(t *testing.T) {
 			"cannot_boot|node n1|m001-id|node web01: cannot boot again: it boots only from the network, and its NIC 52:54:00:00:00:01 is decommissioned " +
 				"and can only boot the rescue image; run muster boot enable 52:54:00:00:00:01 to serve it again|muster boot explain 52:54:00:00:00:01"},
 		{func(f *Fleet, _ *Records) {
+			f.Nodes = map[string]NodeFacts{"n1": {LocalBoot: &api.LocalBoot{Problem: "the firmware has no room for a boot entry"}}}
+		},
+			"cannot_boot|node n1|m001-id|node web01: may not boot without a booter: the firmware has no room for a boot entry|muster machine show web01"},
+		{func(f *Fleet, _ *Records) {
 			f.Networks = []api.NetworkUsage{{Name: "a"}, {Name: "b", Note: "no address is free"}}
 		},
 			"boot_limit|boot_policy ||network b: no address is free|muster boot networks"},

@@ -13,11 +13,12 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// maxNotes limits the faults, and the unchecked parts, that one requirement lists.
-const maxNotes = 20
-
 // A Check collects the judgments of one turn. It lists only the requirements that have been judged.
-type Check struct{ api.TurnCheck }
+type Check struct {
+	api.TurnCheck
+	// Accepted names the faults that a person has accepted.
+	Accepted []string
+}
 
 // requirement returns the named requirement, and adds it as met if it is new.
 func (c *Check) requirement(name api.RequirementName) *api.Requirement {
@@ -30,18 +31,19 @@ func (c *Check) requirement(name api.RequirementName) *api.Requirement {
 // fault records why a requirement is not met. object is the fault's name in api.TurnCheck.Unmet.
 func (c *Check) fault(name api.RequirementName, object, format string, args ...any) {
 	r := c.requirement(name)
-	if len(r.Faults) == maxNotes {
-		return
-	}
-	r.AddFault(fmt.Sprintf(format, args...))
-	if !slices.Contains(c.Unmet, object) {
+	switch {
+	case len(r.Faults) == api.MaxCheckNotes, slices.Contains(c.Unmet, object):
+	case slices.Contains(c.Accepted, object):
+		r.AddFault("a person has accepted a fault")
+	default:
+		r.AddFault(fmt.Sprintf(format, args...))
 		c.Unmet = append(c.Unmet, object)
 	}
 }
 
 // Unchecked records why a requirement, or a part of it, could not be verified.
 func (c *Check) Unchecked(name api.RequirementName, format string, args ...any) {
-	if r := c.requirement(name); len(r.Unchecked) < maxNotes {
+	if r := c.requirement(name); len(r.Unchecked) < api.MaxCheckNotes {
 		r.AddUnchecked(fmt.Sprintf(format, args...))
 	}
 }

@@ -1,6 +1,8 @@
 package storage
 
 import (
+	"path/filepath"
+	"slices"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -36,7 +38,21 @@ func checkDataOnPool(t *testing.T, m *PoolManager, kind api.PoolKind, reboot fun
 		use(root)
 		return dir
 	}
-	boot("one", func(root string) { hosttest.PutText(t, root, "var/lib/db/data", "rows") })
-	boot("two", func(root string) { hosttest.WantText(t, root, "var/lib/db/data", "rows") })
+	first := boot("one", func(root string) { hosttest.PutText(t, root, "var/lib/db/data", "rows") })
+	second := boot("two", func(root string) { hosttest.WantText(t, root, "var/lib/db/data", "rows") })
 
+	old, err := NewLocalBoot(m).OldRoots(filepath.Base(second))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !slices.Contains(old, filepath.Base(first)) || slices.Contains(old, filepath.Base(second)) {
+		t.Fatalf("got the old roots %q, want %s and not the running one", old, filepath.Base(first))
+	}
+	if err := m.RemoveRoot(filepath.Base(first)); err != nil {
+		t.Fatal(err)
+	}
+	if names, err := m.RootNames(); err != nil || slices.Contains(names, filepath.Base(first)) {
+		t.Errorf("after the removal of the first root: got the roots %q and the error %v", names, err)
+	}
+	boot("two", func(root string) { hosttest.WantText(t, root, "var/lib/db/data", "rows") })
 }

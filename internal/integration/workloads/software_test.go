@@ -156,6 +156,29 @@ func TestQueriesAndStatus(t *testing.T) {
 	})
 }
 
+func TestSoftwareFromAnEarlierBootIsUnknown(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx, h := p.Context(), p.NewAgent(1)
+		h.MustPoll(p, 0) // its boot ID is "b"
+		for _, tt := range []struct{ readIn, property string }{{"b", "yes"}, {"a", "unknown"}} {
+			report := withLibrary("1:3.0.9", fix)
+			report.BootID = tt.readIn
+			p.OK(ErrorOf(h.Client.LinkSoftware(ctx, report)))
+			got := Must[api.NodeSoftware](p)(p.Admin.NodeSoftware(ctx, h.Node))
+			if isKnown := tt.property == "yes"; got.UpdatesChecked != isKnown || len(got.Updates) > 0 != isKnown {
+				p.Errorf("read in boot %s: got %+v, want its updates to be known: %v", tt.readIn, got, isKnown)
+			}
+			selector := "security_updates=" + tt.property
+			if page := Must[api.Page[api.NodeSoftware]](p)(p.Admin.FleetSoftware(ctx, api.SoftwareFilter{Selector: selector})); len(page.Items) != 1 {
+				p.Errorf("read in boot %s: %s selects %d nodes, want 1", tt.readIn, selector, len(page.Items))
+			}
+			if page, err := p.Admin.MachineViews(ctx, api.MachineViewFilter{Selector: selector}); err != nil || page.Total != 1 {
+				p.Errorf("read in boot %s: %s selects %d machines (error %v), want 1", tt.readIn, selector, page.Total, err)
+			}
+		}
+	})
+}
+
 func TestImageIsOutdatedAlsoAfterItsNodesWerePatched(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		node := TwoNodes(t, s)[0]
