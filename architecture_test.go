@@ -129,7 +129,7 @@ var impureFuncs = map[string][]string{
 // deterministic lists the packages that are not pure, but run in the scenario simulator's event queue. They
 // must get time, randomness and goroutines from a clock that is passed in. The simulator does not wait
 // for any other goroutine, such as the one in which context.AfterFunc calls its function.
-var deterministic = []string{"internal/host/nodeclient", "internal/host/patchjob", "internal/sim/hypervisor", "internal/sim/scenario"}
+var deterministic = []string{"internal/host/nodeclient", "internal/host/orderjob", "internal/sim/hypervisor", "internal/sim/scenario"}
 
 // systemClockFile implements that clock for real machines.
 const systemClockFile = "internal/host/nodeclient/system_clock.go"

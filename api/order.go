@@ -2,8 +2,8 @@ package api
 
 import "slices"
 
-// MaxOrders is the most orders that a node has, or reports on, at one time.
-const MaxOrders = 1
+// MaxOrderReports limits LinkPoll.Orders. A node has one order at a time, but may still report on earlier ones.
+const MaxOrderReports = 4
 
 // An OrderStage is what an Order asks of a node. A turn in a rollout consists of these orders, in this
 // sequence. Only a patch has OrderInstall and OrderVerify.

@@ -58,6 +58,9 @@ const (
 	RebootFailed     RebootStep = "failed"
 )
 
+// AwaitsTurn reports whether the turn of a node at this step has yet to begin.
+func (s RebootStep) AwaitsTurn() bool { return s == RebootPending || s == RebootPreparing }
+
 // InFlight reports whether a node at this step uses the disruption budget.
 func (s RebootStep) InFlight() bool {
 	switch s {

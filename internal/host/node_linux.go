@@ -339,11 +339,12 @@ func (n *linuxNode) MarkProven() error {
 	return saveProven(n.dir)
 }
 
+// RebootObstacle implements orderjob.System.
 func (n *linuxNode) RebootObstacle() string {
-	if packages.New().IsRunning() {
-		return "the package manager"
+	if holder := packages.New().LockHolder(); holder != "" {
+		return holder
 	}
-	if ref := n.jobs.Changing(agent.Uninterruptible...); ref != "" {
+	if ref, _ := n.changing.Load().(resource.Ref); ref != "" {
 		return "the change of " + string(ref)
 	}
 	return systemd.ShutdownInhibitor(n.ctx)

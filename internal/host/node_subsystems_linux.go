@@ -3,6 +3,7 @@ package host
 import (
 	"context"
 	"slices"
+	"sync/atomic"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -15,7 +16,7 @@ import (
 	"muster.internal/internal/host/linux"
 	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/host/nodeclient"
-	"muster.internal/internal/host/patchjob"
+	"muster.internal/internal/host/orderjob"
 	"muster.internal/internal/host/quorumpeer"
 	"muster.internal/internal/host/storage"
 	"muster.internal/internal/host/vm"
@@ -31,9 +32,10 @@ type subsystems struct {
 	logs       *logstream.Server
 	efiUpdater efiUpdater
 	packages   packages.Watcher
-	patches    *patchjob.Runner
+	orders     *orderjob.Runner
 	workers    *workers
 	jobs       agent.Jobs
+	changing   atomic.Value // the resource.Ref of a job that a reboot must not interrupt, as of the last turn of an apply
 
 	quorum    *quorumpeer.Peer
 	quorumDir quorumpeer.Dir
@@ -61,8 +63,11 @@ func (n *linuxNode) startSubsystems() []nodeclient.Subsystem {
 	n.inventoryRequests = make(chan chan struct{}, api.MaxOpenErasures)
 	n.erasures = erasejob.NewRunner(ctx, erasingMachine{n}, erasejob.DefaultInterval)
 	m.IsErasing = n.erasures.IsErasing
-	requestApply := func() { n.monitor.requestApplyFor(agent.TriggerPatch) }
-	n.patches = patchjob.NewRunner(ctx, nodeclient.SystemClock{}, n.patch, requestApply, n.Log)
+	n.orders = orderjob.NewRunner(ctx, orderjob.Config{
+		Clock: n.clock().SystemClock, System: n, Patch: n.patch, Log: n.Log,
+		RequestApply: func() { n.monitor.requestApplyFor(agent.TriggerPatch) },
+		Wake:         func() { n.monitor.updates.Wake() },
+	})
 	n.logs = logstream.NewServer(ctx, driver.LogSources)
 	n.logs.Console = vm.Console
 	n.logs.Causes = driver.FailedRequirements
@@ -87,7 +92,7 @@ func (n *linuxNode) startSubsystems() []nodeclient.Subsystem {
 		nodeclient.Background(n.stopEFIUpdater),
 		nodeclient.BurnIn(burnjob.NewRunner(ctx, n.e.burnInTools(), n.Log)),
 		nodeclient.Erasures(n.erasures),
-		nodeclient.Patches(n.patches),
+		nodeclient.Orders(n.orders),
 		nodeclient.Background(n.jobs.Close),
 		monitoring{node: n},
 		machineStatus{node: n},
@@ -120,6 +125,7 @@ func (s monitoring) BeginApply(d *resource.Declaration, trigger string) func(res
 	availableBefore := dataDisks.DiskAvailability(declaredDisks(d))
 	n.monitor.beginApply()
 	return func(r resource.Report, _ error) {
+		n.changing.Store(n.jobs.Changing(agent.Uninterruptible...))
 		n.monitor.setDeclaration(d, r)
 		n.monitor.tasks.setDeclaration(d, trigger)
 		n.monitor.warnings.setDeclaration(d)

@@ -24,10 +24,10 @@ type savedPatch struct {
 	AwaitsApply bool `json:"awaits_apply,omitempty"`
 }
 
-// patch carries out one patch instruction on a machine with the declaration d, which may be nil. It
-// implements patchjob.Func. After installing updates, it has the main loop apply d, and fails if that
+// patch carries out one order of a patch on a machine with the declaration d, which may be nil. It
+// implements orderjob.Func. After installing updates, it has the main loop apply d, and fails if that
 // apply finds a resource that the updates have broken.
-func (n *linuxNode) patch(i api.Order, d *resource.Declaration) api.OrderResult {
+func (n *linuxNode) patch(o api.Order, d *resource.Declaration) api.OrderResult {
 	if n.e.machine.Profile().ServiceManager != "systemd" {
 		return api.OrderResult{
 			Error:       "it does not run systemd, so package scripts could start the services of stopped and moved placements",
@@ -35,31 +35,37 @@ func (n *linuxNode) patch(i api.Order, d *resource.Declaration) api.OrderResult 
 		}
 	}
 	defer quiet.Suspend()()
-	defer debug.FreeOSMemory()      // the next instruction may be hours away
+	defer debug.FreeOSMemory()      // the next order may be hours away
 	defer n.packages.Request(false) // report the packages as they are afterward
-	carryOut := func() api.OrderResult {
-		ctx, stopLogging := context.WithCancel(n.ctx)
-		defer stopLogging()
-		go packages.LogSlowScripts(ctx, n.Log)
-		return packages.New().StopWith(n.patches.Abandoned()).Patch(i, d, api.ParseImageRef(n.image).Name)
-	}
-	if i.Stage != api.OrderInstall || d == nil {
-		return carryOut()
-	}
 
-	baseline, err := n.beginInstallation(i.Rollout, d)
-	var result api.OrderResult
-	if err != nil {
-		result.Error = "it cannot prepare its services for the updates: " + err.Error()
-	} else {
-		result = carryOut()
+	var baseline agent.PatchBaseline
+	needsApply := false
+	begin := func() (err error) {
+		if err := n.orders.Permit(); err != nil {
+			return err
+		}
+		if d == nil {
+			return nil
+		}
+		needsApply = true
+		if baseline, err = n.beginInstallation(o.Rollout, d); err != nil {
+			return fmt.Errorf("it cannot prepare its services for the updates: %w", err)
+		}
+		return nil
+	}
+	stopWatching := runInBackground(n.ctx, func(ctx context.Context) { packages.WatchScripts(ctx, n.orders.WaitFor) })
+	supervisor := packages.Supervisor{Begin: begin, WaitFor: n.orders.WaitFor}
+	result := packages.New().StopWith(n.orders.Abandoned()).SupervisedBy(supervisor).Patch(o, d, api.ParseImageRef(n.image).Name)
+	stopWatching()
+	if !needsApply {
+		return result
 	}
 	if result.Error != "" {
 		// An apply must follow even a failure, because it unblocks the units that beginInstallation suspends.
 		n.monitor.requestApplyFor(agent.TriggerPatch)
 		return result
 	}
-	report, err := n.patches.AwaitApply()
+	report, err := n.orders.AwaitApply()
 	if err == nil {
 		err = baseline.Check(report)
 	}
@@ -82,7 +88,7 @@ func (n *linuxNode) beginInstallation(rollout string, d *resource.Declaration) (
 	defer s.close()
 	saved := loadRecord[savedPatch](n.e, s, patchRecord)
 	if saved.Rollout != rollout {
-		saved = savedPatch{Rollout: rollout, PatchBaseline: agent.PatchBaseline{Faulty: n.patches.Faulty()}}
+		saved = savedPatch{Rollout: rollout, PatchBaseline: agent.PatchBaseline{Faulty: n.orders.Faulty()}}
 	}
 	// Save the current package versions, so that the next apply can restart the workloads whose packages
 	// have changed. If no apply has followed an earlier attempt, keep the versions from before that attempt,

@@ -16,6 +16,7 @@ type Packages struct {
 	api.PackageList
 	needsReboot bool
 	patch       api.OrderResult // the updates that were selected for the latest patch rollout
+	rollout     string          // the ID of that rollout
 }
 
 const simulatedRebootReason = "updates were installed since the last boot"

@@ -13,7 +13,8 @@ import (
 // api.OrderInstall installs updates. d is the node's declaration or nil, and image is the name of the
 // node's image or "".
 func (p *Packages) Patch(i api.Order, d *resource.Declaration, image string) api.OrderResult {
-	if p.patch.ID != i.Rollout { // the updates are selected once per rollout, and all its stages use that list
+	if p.rollout != i.Rollout { // the updates are selected once per rollout, and all its stages use that list
+		p.rollout = i.Rollout
 		p.patch = p.selectUpdates(i, cmp.Or(d, new(resource.Declaration)), image)
 	}
 	result := p.patch
@@ -40,10 +41,9 @@ func (p *Packages) Patch(i api.Order, d *resource.Declaration, image string) api
 	return result
 }
 
-// selectUpdates decides which updates an instruction installs and which it skips. The ID of the result is
-// that of the instruction's rollout.
+// selectUpdates decides which updates an order installs and which it skips.
 func (p *Packages) selectUpdates(i api.Order, d *resource.Declaration, image string) api.OrderResult {
-	plan := api.OrderResult{ID: i.Rollout, Sources: "simulated", Versions: map[string]string{}}
+	plan := api.OrderResult{Sources: "simulated", Versions: map[string]string{}}
 	skipped := i.Missing(p.PackageList)
 	if image != "" && len(i.Packages) == 0 {
 		skipped = append(skipped, "the kernel (it comes from image "+image+"; rebuild that, and add --image)")

@@ -89,16 +89,28 @@ func WaitForAll(conditions []Condition) Condition {
 // the condition done is met. JSON and YAML are printed after the wait, so the condition may update the
 // value that result points to.
 func (a *App) PrintResultAndWait(ctx context.Context, result any, done Condition, printText func(io.Writer)) error {
-	if !a.Flags.Wait {
-		return a.PrintResult(result, printText)
-	}
+	return a.PrintCancellationAndWait(ctx, result, nil, done, printText)
+}
+
+// PrintCancellationAndWait is PrintResultAndWait for a command that calls work off. unstoppable describes the
+// work for which it has come too late. If there is any, the command warns of it, and never prints "done".
+func (a *App) PrintCancellationAndWait(ctx context.Context, result any, unstoppable []string, done Condition, printText func(io.Writer)) error {
 	if !a.Structured() {
 		printText(a.Stdout)
 	}
-	if err := a.WaitUntil(ctx, done); err != nil {
-		return err
+	for _, text := range unstoppable {
+		a.Warn(a.Stderr, "%s", text)
 	}
-	return a.PrintResult(result, func(w io.Writer) { fmt.Fprintln(w, "done") })
+	if a.Flags.Wait {
+		if err := a.WaitUntil(ctx, done); err != nil {
+			return err
+		}
+	}
+	return a.PrintResult(result, func(w io.Writer) {
+		if a.Flags.Wait && len(unstoppable) == 0 {
+			fmt.Fprintln(w, "done")
+		}
+	})
 }
 
 // waitingFor is the prefix of each progress line that says what a command is waiting for.

@@ -49,7 +49,7 @@ func commandIsDone(f api.Fleet, n api.Node, kind api.CommandKind) cmdutil.Condit
 		pending := i >= 0
 		if pending {
 			// If the wait gets long, show the user the CLI command that would end it.
-			cmdutil.NoteExit(ctx, work.CommandExit(d.Commands[i], n.Ref(), false))
+			cmdutil.NoteExit(ctx, work.CommandExit(d.Commands[i], n.Ref(), !cmdutil.OrZero(d.Link).Linked, false))
 		}
 		switch gone := d.State == api.NodeDecommissioned; {
 		case kind == api.CommandRetire && gone:
@@ -60,6 +60,9 @@ func commandIsDone(f api.Fleet, n api.Node, kind api.CommandKind) cmdutil.Condit
 			return "", fmt.Errorf("stopped waiting for node %s: its retirement was canceled", n.Name())
 		case kind == api.CommandRetire:
 			return cmdutil.WithBlocker(ctx, f, api.SubjectNode, n.ID, fmt.Sprintf("node %s to %s", n.Name(), kind.Describe()))
+		case pending && d.Commands[i].Error != "":
+			failure := fmt.Errorf("node %s has not rebooted: %s", n.Name(), d.Commands[i].Error)
+			return "", cmdutil.WithHint(failure, "its agent tries again every minute until the request expires; see muster machine show "+n.Ref())
 		case pending:
 			return fmt.Sprintf("node %s to %s", n.Name(), kind.Describe()), nil
 		case kind == api.CommandReboot && cmdutil.OrZero(d.Link).BootID == cmdutil.OrZero(n.Link).BootID:

@@ -31,7 +31,7 @@ func machineUncordon(a *cmdutil.App) *cobra.Command {
 	return withPolicyChange(a, lifecycle.Resume, "returns to service", &cobra.Command{
 		Use:         "uncordon MACHINE...",
 		Short:       "Return a node to service",
-		Long:        "Return a node to service. Cancels a cordon, a drain or an unfinished removal.",
+		Long:        "Return a node to service. Cancels a cordon, a drain or an unfinished removal,\nand a reboot or patch that has not begun.",
 		Example:     "  muster machine uncordon 8CX2P53",
 		Annotations: trait.Set(trait.Previewable | trait.Async),
 	})
@@ -48,7 +48,11 @@ func withPolicyChange(a *cmdutil.App, e api.Event, result string, c *cobra.Comma
 		if err != nil {
 			return err
 		}
-		return a.PrintResultAndWait(c.Context(), &n, nodeReachesPolicy(f, &n), func(w io.Writer) {
+		unstoppable, err := findUnstoppable(c.Context(), f, was)
+		if err != nil {
+			return err
+		}
+		return a.PrintCancellationAndWait(c.Context(), &n, unstoppable, nodeReachesPolicy(f, &n), func(w io.Writer) {
 			fmt.Fprintf(w, "%s %s\n", display.Clean(n.Name()), result)
 			// Warn if the machine's registration state keeps the node from receiving changes.
 			configcmd.WarnHeld(a, was)
@@ -56,6 +60,21 @@ func withPolicyChange(a *cmdutil.App, e api.Event, result string, c *cobra.Comma
 	})
 	cmdutil.OptionalReason(c)
 	return c
+}
+
+// findUnstoppable describes the reboot or patch that goes on although a node's drain has just been ended.
+// was is the node from before that.
+func findUnstoppable(ctx context.Context, f api.Fleet, was api.Node) (texts []string, err error) {
+	if was.Policy != api.PolicyQuiesce {
+		return nil, nil
+	}
+	d, err := f.Node(ctx, was.ID)
+	for _, c := range d.Commands {
+		if c.Unstoppable {
+			texts = append(texts, c.DescribeUnstoppable(was.Name()))
+		}
+	}
+	return texts, err
 }
 
 // nodeReachesPolicy returns a Condition that is met once the node has reached the state that its present

@@ -346,7 +346,8 @@ one. The new one stays set, and "muster status" shows that it is not in effect.
 
 Undoing a change of a node's own resources declares those that were last verified.
 Undoing an image upgrade reboots the upgraded nodes into their previous images. Undoing
-a plain reboot or a patch cancels the turns that have not begun. Updates stay installed.`,
+a plain reboot or a patch withdraws it from every node that has not yet started its package
+manager or its reboot, and names the others. Updates stay installed.`,
 		Example: `  muster rollout undo web --dry-run
   muster rollout undo web --wait`,
 		Annotations: trait.Set(trait.Async | trait.ImpactChecked | trait.Disruptive),
@@ -378,7 +379,7 @@ a plain reboot or a patch cancels the turns that have not begun. Updates stay in
 			if r.Kind == api.RolloutOwn {
 				restored = WaitForOwnResources(a, f, r.Own.NodeID)
 			}
-			return a.PrintResultAndWait(c.Context(), r, restored, func(w io.Writer) {
+			return a.PrintCancellationAndWait(c.Context(), r, r.Unstoppable, restored, func(w io.Writer) {
 				fmt.Fprintf(w, "the %s is being undone\n", display.Clean(r.Title()))
 				if r.Kind == api.RolloutModule {
 					fmt.Fprintf(w, "%s returns to version %d\n", display.Clean(r.Module), r.From.Version)

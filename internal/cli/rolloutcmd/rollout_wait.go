@@ -260,7 +260,7 @@ func nextTurnWait(d api.RolloutDetail) string {
 func currentSteps(d api.RolloutDetail) (steps []string) {
 	for _, n := range d.Nodes {
 		if n.Step.InFlight() || n.Step == api.RebootPreparing {
-			steps = append(steps, fmt.Sprintf("%s is %s", n.Title, n.Step))
+			steps = append(steps, strings.TrimSuffix(fmt.Sprintf("%s is %s: %s", n.Title, n.Step, n.Reason), ": "))
 		}
 	}
 	for _, p := range d.Placements {

@@ -313,14 +313,9 @@ type PendingUpdates struct {
 	Commands    []api.NodeCommand     // commands waiting for the agent
 	GiveUp      []resource.Ref        // the resources named by a pending api.CommandGiveUp
 	Erasures    []api.ErasureRequest  // erasures that the agent may start or resume
-	Patch       *api.Order // to be delivered only if Commands has a patch command
 	BurnIn      api.BurnInOrder       // zero unless the node has an open burn-in
-	// Rebooting is set if a reboot has been delivered, even one that is no longer in
-	// Commands because an operator has ended the node's drain.
+	// Rebooting is set if a forced reboot has been delivered, or an order to reboot has begun.
 	Rebooting bool
-	// PatchWithheld is set if Patch is an instruction to install updates that was delivered once, and is not
-	// delivered again because an operator has ended the node's drain.
-	PatchWithheld bool
 	// LogsRequested is set if a request for the node's logs may be waiting; see PendingLogRequests.
 	LogsRequested bool
 	// QuorumVersion is the version of the node's api.QuorumAssignment.
@@ -333,6 +328,8 @@ type PendingUpdates struct {
 	// hasWork is set if the node has a newer declaration, a command, an erasure or a burn-in, even one that
 	// is not due yet.
 	hasWork bool
+	// hasCommands is set if the node has a command or an order, even one that is not due yet.
+	hasCommands bool
 }
 
 var pendingSummaryQuery = db.Define("polls/summary", `
@@ -414,32 +411,16 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 
 // readCommands fills the fields of n that describe the node's commands.
 func (n *PendingUpdates) readCommands(from db.Querier, nodeID string) (err error) {
+	n.hasCommands = true
 	if n.Commands, err = store.FindCommands(from, dueCommandsQuery, nodeID); err != nil {
 		return err
 	}
 	if n.GiveUp, err = findGivenUp(from, nodeID); err != nil {
 		return err
 	}
-	if n.Patch, err = planning.FindPatchInstruction(from, nodeID); err != nil {
-		return err
-	}
-	if n.PatchWithheld, err = isPatchWithheld(from, nodeID, *n); err != nil {
-		return err
-	}
 	reboots, err := findReboots(from, nodeID)
 	n.Rebooting = len(reboots) > 0
 	return err
-}
-
-// isPatchWithheld reports whether the node has a command to install updates that was delivered, but is
-// no longer among the due commands in n, because the node is not drained any more.
-func isPatchWithheld(from db.Querier, nodeID string, n PendingUpdates) (bool, error) {
-	isDue := slices.ContainsFunc(n.Commands, func(c api.NodeCommand) bool { return c.Kind == api.CommandPatchDrained })
-	if n.Patch == nil || isDue {
-		return false, nil
-	}
-	c, err := store.FindCommand(from, nodeID, api.CommandPatchDrained)
-	return c != nil && c.DeliveredAt != nil, err
 }
 
 // awaitsFirstBoot reports whether the node still waits for the first boot of its cloud image. Until then,

@@ -49,8 +49,8 @@ func (op Operations) Admit(ctx context.Context, message any) error {
 		// The handler checks the placement against the blueprint, and uses the revocation list in the request
 		// only if the CA has signed it.
 		return op.LimitReports(op.by)
-	case *api.ErasureReport, *api.OrderResult, *api.BurnInReport:
-		// Each handler compares the message with the stored approval or instruction, within its transaction.
+	case *api.ErasureReport, *api.PatchVersions, *api.PermissionRequest, *api.BurnInReport:
+		// Each handler compares the message with the stored approval or order, within its transaction.
 		return op.LimitReports(op.by)
 	case *api.MachineErasureReport, *api.LogUpload, *api.StopConfirmation:
 		// Each handler compares the message with the stored erasure, log request or expunge.

@@ -3,6 +3,7 @@ package delivery
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"slices"
 	"time"
 
@@ -19,8 +20,8 @@ import (
 
 // commandDueCondition is the SQL condition for a command that may be delivered to an
 // agent. Retire waits until the node has no placements, workload claims or erasures, and has
-// left its quorum; a reboot or patch that needs a drain waits until the node is fully drained
-// (state quiesced). The condition refers to the table node_commands as o.
+// left its quorum. Orders are not delivered, but listed; see order.go.
+// The condition refers to the table node_commands as o.
 var commandDueCondition = `(o.kind <> 'retire' OR NOT EXISTS (
  SELECT 1 FROM placements p WHERE p.node_id = o.node_id AND p.kind = 'service'
   AND p.state <> 'removed' AND p.state IN ('reserved', 'placed', 'moving'))
@@ -28,12 +29,11 @@ var commandDueCondition = `(o.kind <> 'retire' OR NOT EXISTS (
  AND NOT EXISTS (SELECT 1 FROM erasures e WHERE e.node_id = o.node_id AND e.deadline IS NOT NULL
   AND NOT EXISTS (SELECT 1 FROM machine_erasures x WHERE x.node_id = e.node_id AND x.active))
  AND NOT ` + quorums.NeededByQuorumSQL("o.node_id") + `)
-AND (o.kind NOT IN ('reboot_drained', 'patch_drained')
- OR EXISTS (SELECT 1 FROM nodes n WHERE n.node_id = o.node_id AND n.state = 'quiesced'))`
+AND NOT ` + store.IsOrderCondition
 
 var (
 	dueCommandsQuery = db.Define("node-commands/due", `
-SELECT kind, requested_at, requested_by, delivered_at FROM node_commands o WHERE node_id = $1 AND `+commandDueCondition+`
+SELECT `+store.CommandColumns+` FROM node_commands o WHERE node_id = $1 AND `+commandDueCondition+`
 ORDER BY kind`)
 	markCommandsDeliveredQuery = db.Define("node-commands/deliver", `
 UPDATE node_commands AS o SET delivered_at = $2, boot_id = $3
@@ -44,8 +44,9 @@ WHERE node_id = $1 AND kind IN ('reboot', 'reboot_drained') AND delivered_at IS 
 	bootRecordSeqQuery = db.Define("node-commands/boot-record-seq", `
 SELECT b.seq FROM nodes n JOIN boot_records b ON b.server_uuid = n.server_uuid
 WHERE n.node_id = $1 AND b.server_uuid <> '' ORDER BY b.seq DESC LIMIT 1`)
-	countRebootQuery   = db.Define("nodes/count-reboot", `UPDATE nodes SET reboots = reboots + 1 WHERE node_id = $1`)
-	setPendingKeyQuery = db.Define("node-commands/key", `
+	setRebootErrorQuery = db.Define("node-commands/reboot-error", `UPDATE node_commands SET instruction = $2 WHERE node_id = $1 AND kind = 'reboot'`)
+	countRebootQuery    = db.Define("nodes/count-reboot", `UPDATE nodes SET reboots = reboots + 1 WHERE node_id = $1`)
+	setPendingKeyQuery  = db.Define("node-commands/key", `
 UPDATE node_commands SET key_id = $2, key_hash = $3, replaces = $4 WHERE node_id = $1 AND kind = 'rekey'`)
 )
 
@@ -92,8 +93,6 @@ func queueCommand(t *store.Tx, m *store.Machine, kind api.CommandKind) (c api.No
 		if err := planning.CheckForcedReboot(t, m); err != nil {
 			return c, err
 		}
-	case api.CommandRebootDrained:
-		return c, planning.QueueDrainedReboot(t, m)
 	case api.CommandRetire:
 		if err := t.ApplyNodeEvent(m, lifecycle.GracefulRemove, lifecycle.Facts{}); err != nil {
 			return c, err
@@ -189,27 +188,29 @@ func (s *Service) MarkCommandsDelivered(ctx context.Context, now time.Time, by a
 	})
 }
 
-// markDelivered marks one command as delivered, if it is due and was not delivered before. For a reboot or
-// an installation of updates, it also records that this work on the machine has begun.
+// markDelivered marks one command as delivered, if it is due and was not delivered before.
 func markDelivered(t *store.Tx, nodeID, bootID string, command api.CommandKind) error {
 	marked, err := t.Exec(markCommandsDeliveredQuery, nodeID, t.Now, bootID, string(command))
 	if err != nil {
 		return err
 	}
-	kind, isWork := store.CommandWork(command)
-	if marked == 0 || !isWork {
+	if marked == 0 {
 		return nil
 	}
-	m, err := t.LoadMachineByNode(nodeID)
-	if err != nil {
-		return err
+	return t.BeginCommand(nodeID, command)
+}
+
+// saveRebootError stores why the agent cannot carry out the forced reboot c, if the poll has news of that.
+func (q *Poll) saveRebootError(ctx context.Context, c api.NodeCommand) error {
+	cause := q.request.RebootError
+	if c.DeliveredAt == nil || cause == "" || cause == c.Error {
+		return nil
 	}
-	cause, err := store.FindCommandCause(t, nodeID, command)
-	if err != nil {
+	document, _ := json.Marshal(api.OrderResult{Error: cause}) // cannot fail
+	return q.service.Write(ctx, "saving why a reboot has failed", q.service.Now(), q.by, func(t *store.Tx) error {
+		_, err := t.Exec(setRebootErrorQuery, q.by.NodeID, string(document))
 		return err
-	}
-	defer t.ActFor(cause)() // attributes the audit entries to whoever requested the command
-	return t.BeginWork(m, kind, "the agent was asked to "+command.Describe())
+	})
 }
 
 // commandAnsweredBy returns the agent command that an apply report completes, or "" if

@@ -14,14 +14,10 @@ import (
 var (
 	// OldForcedRebootsQuery selects the nodes for ExpireForcedReboot.
 	OldForcedRebootsQuery = db.Define("expiry/forced-reboots", `SELECT node_id FROM node_commands WHERE kind = 'reboot' AND requested_at <= $1`)
-	// AbandonedRebootsQuery selects the nodes for ExpireAbandonedReboot.
-	AbandonedRebootsQuery = db.Define("expiry/abandoned-reboots", `
-SELECT o.node_id FROM node_commands o JOIN nodes n ON n.node_id = o.node_id
-WHERE o.kind = 'reboot_drained' AND o.delivered_at <= $1 AND n.policy <> 'quiesce'`)
-	// overdueCommandsQuery leaves out the command 'patch', which only downloads updates. Its rollout has a
+	// overdueCommandsQuery leaves out the command 'patch', which disturbs nothing. Its rollout has a
 	// deadline of its own for that, and deletes the command when the rollout ends.
 	overdueCommandsQuery = db.Define("node-commands/overdue", `
-SELECT node_id, kind, requested_at, delivered_at FROM node_commands
+SELECT node_id, `+store.CommandColumns+` FROM node_commands
 WHERE kind > '' AND kind <> 'patch' AND requested_at <= $1 AND result = ''
 ORDER BY kind, requested_at`)
 )
@@ -50,36 +46,13 @@ func ExpireForcedReboot(t *store.Tx, nodeID string) (expired bool, err error) {
 	return true, t.CancelCommand(&n, *c)
 }
 
-// ExpireAbandonedReboot cancels a reboot that was delivered to a drained node, if an operator has ended the
-// drain before the agent rebooted. Otherwise the node's next drain would trigger that reboot.
-func ExpireAbandonedReboot(t *store.Tx, nodeID string) (expired bool, err error) {
-	c, err := store.FindCommand(t, nodeID, api.CommandRebootDrained)
-	if err != nil {
-		return false, err
-	}
-	if c == nil || c.DeliveredAt == nil {
-		return false, nil
-	}
-	n, err := store.FindNodeByID(t, nodeID)
-	if err != nil {
-		return false, err
-	}
-	if n.Policy == api.PolicyQuiesce { // the drain is still in force
-		return false, nil
-	}
-	// Attribute the cancellation in the audit log to whoever requested the reboot.
-	defer t.ActFor(api.Cause{By: c.RequestedBy, Reason: "the drain ended before the machine restarted"})()
-	return true, t.CancelCommand(&n, *c)
-}
-
 // OverdueCommands returns the commands that have been pending for at least work.LongWait, by node ID.
 func (s *Service) OverdueCommands(ctx context.Context, now time.Time) (map[string][]api.NodeCommand, error) {
 	return db.Load(ctx, s.Read, "finding overdue commands", func(r *db.ReadTx) (map[string][]api.NodeCommand, error) {
 		all := map[string][]api.NodeCommand{}
 		err := r.Each(overdueCommandsQuery, []any{now.Add(-work.LongWait)}, func(scan db.Scan) error {
 			var nodeID string
-			var c api.NodeCommand
-			err := scan(&nodeID, db.Fields(&c))
+			c, err := store.ScanCommand(db.WithColumns(scan, &nodeID))
 			all[nodeID] = append(all[nodeID], c)
 			return err
 		})

@@ -56,11 +56,16 @@ const (
 func nextPollSeconds() int { return 1 + rand.IntN(3) }
 
 // AnswerKeepalive answers the poll of an agent that is busy applying a declaration. The response has only
-// log requests, and whether the node's quorum assignment has changed.
+// log requests, whether the node's quorum assignment has changed, and the orders if the agent has any.
 func (q *Poll) AnswerKeepalive(ctx context.Context) (a api.LinkResponse, err error) {
 	a.NextSeconds = int(api.LinkBusyInterval / time.Second)
 	if a.Logs, err = q.logRequests(ctx); err != nil {
 		return a, err
+	}
+	if len(q.request.Orders) > 0 {
+		if _, err := q.addOrders(ctx, &a, true); err != nil {
+			return a, err
+		}
 	}
 	if q.request.Quorum != "" {
 		version, err := q.service.quorums.QuorumVersion(ctx, q.by.NodeID)
@@ -111,7 +116,7 @@ type Poll struct {
 
 	wasChecked     bool            // Check has run before, so the agent's state as given in the request may be outdated
 	isIdle         bool            // the last Check found nothing, and only an audited change can alter that; see idleCache
-	rebootWaits    bool            // the last Check withheld the command to reboot after a drain
+	rebootWaits    bool            // the last Check withheld an order to reboot
 	sharedOutdated <-chan struct{} // closed once the DNS zone or the overlay's peer list has changed since the last Check
 	missedTurn     bool            // the last checkInTurn got no turn in the queue, and so did not call Check
 }
@@ -184,10 +189,6 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 			return a, false, err
 		}
 	}
-	if err := q.endInterruptedPatch(ctx, n); err != nil {
-		return a, false, err
-	}
-	q.wasChecked = true
 	if n.Rebooting {
 		rebooted, err := q.completeReboot(ctx)
 		if err != nil {
@@ -223,9 +224,11 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 		return a, false, err
 	}
 
-	if q.rebootWaits, err = q.mustWithholdReboot(ctx, n.Commands); err != nil {
+	ordersChanged, err := q.addOrders(ctx, &a, n.hasCommands)
+	if err != nil {
 		return a, false, err
 	}
+	q.wasChecked = true
 	undelivered, err := q.addCommands(ctx, &a, &n)
 	if err != nil {
 		return a, false, err
@@ -242,15 +245,16 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 
 	// Commands that were delivered before do not end the poll, unless the agent may have missed a response.
 	unseen := a
+	unseen.Orders = nil
 	if len(undelivered) == 0 && !q.request.Missed {
-		unseen.Commands, unseen.Patch = nil, nil
+		unseen.Commands = nil
 	}
 	a.Probe = q.handle.TakeProbeRequest()
 	hasRequest := a.Probe || len(a.Logs) > 0
 	if hasRequest {
 		a.NextSeconds = 1 // a request for a probe or for logs must not delay the next update
 	}
-	return a, unseen.HasNews() || hasRequest, nil
+	return a, unseen.HasNews() || ordersChanged || hasRequest, nil
 }
 
 // addCommands adds to the response those pending commands that may be delivered now. It returns the kinds of
@@ -263,10 +267,10 @@ func (q *Poll) addCommands(
 		switch {
 		case hasExpired(c, q.service.Now()):
 			continue // after an outage of musterd, a poll can arrive before the expiry task has deleted the command
-		case c.Kind == api.CommandPatchDrained && n.Declaration != nil:
-			continue // after a database restore, the node might be drained only once it has applied the pending declaration
-		case c.Kind == api.CommandRebootDrained && q.rebootWaits:
-			continue
+		case c.Kind == api.CommandReboot:
+			if err := q.saveRebootError(ctx, c); err != nil {
+				return nil, err
+			}
 		case c.Kind == api.CommandRetire && c.DeliveredAt == nil:
 			withheld, err := q.mustWithholdRetire(ctx)
 			if err != nil {
@@ -276,13 +280,7 @@ func (q *Poll) addCommands(
 				continue
 			}
 		}
-		// A patch command is not listed in a.Commands. Its details are sent in a.Patch, unless the agent is
-		// already running that patch.
-		if c.Kind != api.CommandPatch && c.Kind != api.CommandPatchDrained {
-			a.Commands = append(a.Commands, c.Kind)
-		} else if n.Patch != nil && n.Patch.ID != q.request.Patching {
-			a.Patch = n.Patch
-		}
+		a.Commands = append(a.Commands, c.Kind)
 		if c.DeliveredAt == nil {
 			undelivered = append(undelivered, c.Kind)
 		}
@@ -304,46 +302,6 @@ func (q *Poll) changedSSHKeys(ctx context.Context) (*[]string, error) {
 		return nil, nil
 	}
 	return new(append([]string{}, p.SSHKeys...)), nil // an empty list must not be encoded as null
-}
-
-// mustWithholdReboot reports whether the given commands include a reboot after a drain that must not be
-// delivered yet. The reboot waits if the node could not boot now, or if a booter has not received the node's
-// latest boot record. Booters answer from memory, so such a booter would serve the node's old image.
-func (q *Poll) mustWithholdReboot(ctx context.Context, due []api.NodeCommand) (bool, error) {
-	if !slices.ContainsFunc(due, func(o api.NodeCommand) bool { return o.Kind == api.CommandRebootDrained && o.DeliveredAt == nil }) {
-		return false, nil
-	}
-	// The node was able to boot when the reboot was requested, but that may have changed during the drain.
-	err := q.service.netboot.CheckCanBoot(ctx, []string{q.by.NodeID}, "", false)
-	if api.IsCode(err, api.CodeConflict) {
-		return true, nil
-	}
-	if err != nil {
-		return false, err
-	}
-	// Booters that have been silent for longer than BooterSilence are assumed to be down, and are ignored.
-	since := q.service.Now().Add(-api.BooterSilence)
-	if since.Before(q.service.History.ServingSince()) {
-		// musterd has just started, so a silent booter may be running and not have reconnected yet.
-		since = time.Time{}
-	}
-	return q.service.hasStaleBooter(ctx, q.by.NodeID, since)
-}
-
-// endInterruptedPatch marks a patch as failed if the agent received it earlier but is no longer running it,
-// and it will not be sent again because an operator has ended the node's drain. Otherwise the patch would
-// stay open forever, and block other work on the machine.
-func (q *Poll) endInterruptedPatch(ctx context.Context, n PendingUpdates) error {
-	if !n.PatchWithheld || q.wasChecked {
-		return nil
-	}
-	if q.request.Busy || n.Patch.ID == q.request.Patching {
-		return nil
-	}
-	result := api.OrderResult{ID: n.Patch.ID, Error: "its installation was interrupted, and its drain was ended before that could be repeated"}
-	return q.service.History.UnlessRecovering(ctx, func(ctx context.Context) error {
-		return q.service.planning.As(q.by).LinkPatch(ctx, result)
-	})
 }
 
 // saveEvidence saves the node's connection state now rather than with the next batch,
@@ -394,7 +352,7 @@ func NodeToWake(e api.AuditEntry) (node string, wakes bool) {
 		return id, false
 	}
 	switch e.Action {
-	case store.ActionDeclare, store.ActionCommand, actionReadLogs:
+	case store.ActionDeclare, store.ActionCommand, store.ActionCommandCanceled, actionReadLogs:
 		return id, true
 	case actionPauseConfig, actionResumeConfig, actionExpirePause:
 		return id, true

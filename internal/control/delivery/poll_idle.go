@@ -45,7 +45,7 @@ func (c *idleCache) find(nodeID string, p *api.LinkPoll) (generation int64, isId
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	check := c.checks[nodeID]
-	if check == nil || p.Missed {
+	if check == nil || p.Missed || len(p.Orders) > 0 {
 		return 0, false
 	}
 	return check.generation, check.agent == agentStateOf(p) && time.Now().Before(check.validUntil)

@@ -38,7 +38,7 @@ func (q *Poll) checkInTurn(ctx context.Context, returnAt time.Time) (a api.LinkR
 		queue, node := q.service.FleetQueue, q.by.NodeID
 		if generation, isIdle := q.service.idle.find(node, &q.request); isIdle {
 			q.wasChecked = true
-			a = api.LinkResponse{Generation: generation, Shared: q.sharedUpdates(), NextSeconds: nextPollSeconds()}
+			a = api.LinkResponse{Generation: generation, Shared: q.sharedUpdates(), Orders: &[]api.Order{}, NextSeconds: nextPollSeconds()}
 			return a, len(a.Shared) > 0, nil
 		}
 		if queue.Acquire(ctx, node, min(ratelimit.TurnTimeout, time.Until(returnAt)+maxTurnOvertime)) != nil {

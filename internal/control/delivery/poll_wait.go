@@ -141,8 +141,8 @@ func (w *longPoll) check(ctx context.Context) (done bool, err error) {
 	q, a := w.poll, &w.latest
 	// The end of the poll's time, a new DNS zone and a new list of peers happen to every poll of the fleet,
 	// so they are answered from memory, and the agent's next poll fetches any other updates. A response with
-	// commands needs a new query, because they may have been completed during the wait.
-	hasCommands := len(a.Commands) > 0 || a.Patch != nil
+	// commands or orders needs a new query, because they may have been completed during the wait.
+	hasCommands := len(a.Commands) > 0 || a.HasOrders()
 	if (w.sharedChanged || w.ended) && !hasCommands {
 		a.Shared = q.sharedUpdates()
 		return len(a.Shared) > 0 || w.ended, nil

@@ -107,7 +107,6 @@ func (s *Service) Expire(ctx context.Context, now time.Time) (Expired, error) {
 		{erasure.OverdueErasuresQuery, now, &done.Erasures, erasure.ExpireErasure},
 		{burnin.OverdueQuery, now, &done.BurnIns, burnin.Expire},
 		{delivery.OldForcedRebootsQuery, now.Add(-work.ForcedRebootDeadline), &done.Reboots, delivery.ExpireForcedReboot},
-		{delivery.AbandonedRebootsQuery, now.Add(-work.ForcedRebootDeadline), &done.Reboots, delivery.ExpireAbandonedReboot},
 		{delivery.OverduePausesQuery, now, &done.Pauses, delivery.ExpirePause},
 		{overdueRescuesQuery, now, &done.Rescues, netboot.ExpireRescue},
 		{registration.ExpiredWindowsQuery, now, &done.Windows, registration.ExpireWindow},

@@ -68,7 +68,7 @@ func (p patchSchedule) findUnfinished(target api.BlueprintTarget, rollouts []api
 	for _, r := range rollouts {
 		waiting := 0
 		for _, n := range r.Nodes {
-			if n.Step == api.RebootPending || n.Step == api.RebootPreparing {
+			if n.Step.AwaitsTurn() {
 				waiting++
 			}
 		}

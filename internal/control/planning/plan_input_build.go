@@ -218,11 +218,9 @@ func plannedBoot(node *FleetNode) planner.Boot {
 		Assigned:    r.Assigned,
 		RecordSeq:   r.RecordSeq,
 		Networks:    r.Networks,
-		Queued:      r.Queued,
-		Delivered:   r.Delivered,
 		Completed:   r.Completed,
 		RestartedAt: r.RestartedAt,
-		Patch:       r.Patch,
+		Order:       r.Order,
 		Services:    r.Services,
 		ApplyFailed: node.Report != nil && node.Report.Outcome == resource.OutcomeFailed,
 	}

@@ -20,9 +20,7 @@ import (
 
 var (
 	fleetRebootsQuery = defineNodeQuery("fleet/reboots", "n.node_id", `
-SELECT n.node_id, n.reboots, n.restarted_at, o.requested_at, o.delivered_at
-FROM nodes n LEFT JOIN node_commands o ON o.node_id = n.node_id AND o.kind = 'reboot_drained'
-WHERE n.state <> 'decommissioned' AND %s`)
+SELECT n.node_id, n.reboots, n.restarted_at FROM nodes n WHERE n.state <> 'decommissioned' AND %s`)
 	fleetAssignedImagesQuery = defineNodeQuery("fleet/assigned-images", "b.server_uuid", `
 SELECT r.node_id, b.pi_name, b.pi_digest, b.seq, b.network
 FROM boot_records b JOIN registrations r ON r.server_uuid = b.server_uuid
@@ -41,14 +39,13 @@ WHERE n.node_id IN %s AND EXISTS (`+store.SelectSetupImages+` AND b.server_uuid 
 // RebootState is what a reboot rollout needs to know about a node. It is read only while the target has such
 // a rollout.
 type RebootState struct {
-	Assigned          api.ImageRef // the image in the node's boot records; zero if the node boots an installed system
-	RecordSeq         int64        // change feed position of the last change to its boot records
-	Networks          []string     // the networks of its boot records
-	Queued, Delivered bool         // whether a command to drain and reboot it is queued, and whether its agent has received it
-	Completed         int64        // how many such commands the node has completed
-	RestartedAt       time.Time    // see planner.Boot
-	Patch             planner.PatchCommand
-	Services          planner.Services
+	Assigned    api.ImageRef // the image in the node's boot records; zero if the node boots an installed system
+	RecordSeq   int64        // change feed position of the last change to its boot records
+	Networks    []string     // the networks of its boot records
+	Completed   int64        // how many reboots after a drain the node has completed
+	RestartedAt time.Time    // see planner.Boot
+	Order       planner.Order
+	Services    planner.Services
 }
 
 // hasReboots reports whether the blueprint has a reboot rollout that has not completed. b may be nil.
@@ -67,19 +64,15 @@ func loadReboots(r *nodeScope, all []FleetNode, indexByID map[string]int, b *api
 		var id string
 		var completed int64
 		var restarted time.Time
-		var requested, delivered *int64
-		err := scan(&id, &completed, &restarted, &requested, &delivered)
+		err := scan(&id, &completed, &restarted)
 		if i, exists := indexByID[id]; exists {
-			all[i].Reboot = RebootState{
-				Queued: requested != nil, Delivered: delivered != nil,
-				Completed: completed, RestartedAt: restarted,
-			}
+			all[i].Reboot = RebootState{Completed: completed, RestartedAt: restarted}
 		}
 		return err
 	}); err != nil {
 		return err
 	}
-	if err := loadPatches(r, all, indexByID); err != nil {
+	if err := loadOrders(r, all, indexByID); err != nil {
 		return err
 	}
 	if err := loadServices(r, all, indexByID); err != nil {
@@ -125,8 +118,10 @@ func (s *Service) startNodeRollout(
 		}
 	}
 	err = s.ChangeRollouts(ctx, now, by, nil, func(t *store.Tx, b *api.Blueprint) (err error) {
-		r, err = s.addNodeRollout(t, b, req, patch)
-		return err
+		if r, err = s.addNodeRollout(t, b, req, patch); err != nil {
+			return err
+		}
+		return checkTakeOrders(t, r) // a recurring patch does not come here, and skips such nodes instead
 	})
 	return r, err
 }
@@ -353,7 +348,7 @@ func makeRoomForReboot(all []api.Rollout, r *api.Rollout) (kept []api.Rollout, e
 		default:
 			p := api.Problemf(api.CodeConflict, "cannot %s node %s: it is part of the %s, which is %s; see muster rollout status %s",
 				rebootVerb(r.Patch), old.Nodes[shared].Title, old.Title(), old.State, old.ID)
-			if r.Patch == nil && r.Image.Digest == "" && old.Nodes[shared].Step == api.RebootPending {
+			if r.Patch == nil && r.Image.Digest == "" && old.Nodes[shared].Step.AwaitsTurn() {
 				p.Detail += "; to reboot it before its turn, drain it and use --now"
 			}
 			p.Detail += work.Exit{Purpose: "to abandon that rollout", Command: "rollout undo " + old.ID}.Suffix()
@@ -376,7 +371,7 @@ func (s *Service) PendingReboot(ctx context.Context, nodeID string) (*api.NodeCo
 		return nil, nil
 	}
 	for _, r := range b.Rollouts {
-		i := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return n.ID == nodeID && n.Step == api.RebootPending })
+		i := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return n.ID == nodeID && n.Step.AwaitsTurn() })
 		if i < 0 || r.State.Ended() {
 			continue
 		}
@@ -415,7 +410,7 @@ func whyImageIsRestored(r api.Rollout, n api.RolloutNode) string {
 	return "the upgrade was canceled"
 }
 
-// applyRebootSteps changes the nodes' boot images and commands to match a reboot rollout in the new target.
+// applyRebootSteps changes the nodes' boot images and orders to match a reboot rollout in the new target.
 // old is the same rollout in the previous target, and has no nodes if r is new.
 func applyRebootSteps(t *store.Tx, old, r api.Rollout) error {
 	if len(r.Nodes) == 0 {
@@ -431,26 +426,21 @@ func applyRebootSteps(t *store.Tx, old, r api.Rollout) error {
 		if i < len(old.Nodes) {
 			was = old.Nodes[i]
 		}
-		if r.Patches(n) {
-			err = applyPatchStep(t, old, r, was, n)
-		} else {
-			err = applyRebootStep(t, old, r, was, n)
-		}
-		if err != nil {
+		if err := applyRebootStep(t, old, r, was, n); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// applyRebootStep changes one node's boot image and reboot command to match its progress in a rollout.
+// applyRebootStep changes one node's boot image and order to match its progress in a rollout.
 // r is the rollout in the new target blueprint, and n is the node's entry in r. oldRollout and oldNode
 // are their counterparts in the previous target.
 func applyRebootStep(t *store.Tx, oldRollout, r api.Rollout, oldNode, n api.RolloutNode) error {
 	wasAssigned, isAssigned := assignsImage(oldRollout, oldNode), assignsImage(r, n)
-	wasDraining := oldNode.Step == api.RebootDraining && !oldRollout.State.Ended()
-	isDraining := n.Step == api.RebootDraining && !r.State.Ended()
-	if wasAssigned == isAssigned && wasDraining == isDraining {
+	order := wantedOrder(r, n)
+	keepsOrder := order == wantedOrder(oldRollout, oldNode)
+	if wasAssigned == isAssigned && keepsOrder {
 		return nil
 	}
 	m, err := loadActiveMachine(t, n.ID)
@@ -473,16 +463,11 @@ func applyRebootStep(t *store.Tx, oldRollout, r api.Rollout, oldNode, n api.Roll
 		return err
 	}
 
-	switch {
-	case isDraining && !wasDraining:
-		if _, _, refused := m.TransitionNode(lifecycle.Quiesce, lifecycle.Facts{}); refused != nil {
-			return nil // the node is being removed, and the next plan skips it
-		}
-		return QueueDrainedReboot(t, m)
-	case wasDraining && !isDraining:
-		return cancelDrainedReboot(t, m)
+	if keepsOrder {
+		return nil
 	}
-	return nil
+	n.Order = order
+	return replaceOrder(t, m, r.Order(n))
 }
 
 // loadActiveMachine returns a node's machine, or nil if the node has left the fleet since the plan was made.

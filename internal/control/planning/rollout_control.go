@@ -270,6 +270,11 @@ func (s *Service) transitionRollout(
 			return err
 		}
 
+		if c.event == lifecycle.UndoRollout {
+			if r.Unstoppable, err = findUnstoppable(t, r); err != nil {
+				return err
+			}
+		}
 		r.State, r.Reason = next, summary
 		r.ProgressAt = t.Now
 		if c.event == lifecycle.UndoRollout {

@@ -4,6 +4,7 @@ package presence
 
 import (
 	"cmp"
+	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -142,7 +143,7 @@ func (p *Tracker) BeginPoll(now func() time.Time, node string, reported api.Link
 	stored := reported
 	stored.Busy, stored.Missed, stored.Probed = false, false, false
 	stored.Time = time.Time{}
-	stored.Erasing = ""
+	stored.Erasing, stored.Orders, stored.RebootError = "", nil, ""
 	stored.Load = nil
 	stored.Shared = api.SharedCopies{}
 
@@ -151,7 +152,7 @@ func (p *Tracker) BeginPoll(now func() time.Time, node string, reported api.Link
 		n.changed = n.changed || n.shared.Error != reported.Shared.Error
 		n.shared = reported.Shared.Status()
 	}
-	hasNews := n.request != stored || n.skew != skew
+	hasNews := !reflect.DeepEqual(&n.request, &stored) || n.skew != skew
 	// After a missed response, any replica may have recorded the previous poll as broken.
 	mayBeSavedAsBroken := n.broken || reported.Missed
 	n.changed = n.changed || hasNews || mayBeSavedAsBroken
@@ -389,7 +390,7 @@ func (p *Tracker) MarkSaved(now time.Time, seen []NodeSeen) {
 		n.savedZone = s.Shared.Zone
 		n.savedAt = s.At
 		// The node stays unsaved if its state has changed while s was being written.
-		differs := n.request != s.Poll || n.broken != s.Broken
+		differs := !reflect.DeepEqual(&n.request, &s.Poll) || n.broken != s.Broken
 		polledSince := !n.polledAt.Equal(s.PolledAt)
 		n.changed = differs || (n.changed && polledSince)
 	}

@@ -2,6 +2,7 @@ package store
 
 import (
 	"cmp"
+	"encoding/json"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -13,11 +14,13 @@ import (
 const EverLinkedCondition = `EXISTS (SELECT 1 FROM node_mirrors m WHERE m.node_id = nodes.node_id
  UNION ALL SELECT 1 FROM node_links l WHERE l.node_id = nodes.node_id)`
 
+// CommandColumns are the columns that ScanCommand reads.
+const CommandColumns = `kind, requested_at, requested_by, delivered_at, instruction, result`
+
 var (
-	NodeCommandsQuery = db.Define("node-commands/of", `
-SELECT kind, requested_at, requested_by, delivered_at FROM node_commands WHERE node_id = $1 ORDER BY kind`)
-	EverLinkedQuery = db.Define("node-commands/linked", `SELECT 1 FROM nodes WHERE node_id = $1 AND `+EverLinkedCondition)
-	addCommandQuery = db.Define("node-commands/add", `
+	NodeCommandsQuery = db.Define("node-commands/of", `SELECT `+CommandColumns+` FROM node_commands WHERE node_id = $1 ORDER BY kind`)
+	EverLinkedQuery   = db.Define("node-commands/linked", `SELECT 1 FROM nodes WHERE node_id = $1 AND `+EverLinkedCondition)
+	addCommandQuery   = db.Define("node-commands/add", `
 INSERT INTO node_commands (node_id, kind, requested_at, requested_by, policy) VALUES ($1, $2, $3, $4, $5)`)
 	DeleteCommandQuery = db.Define("node-commands/drop", `DELETE FROM node_commands WHERE node_id = $1 AND kind = $2`)
 	// pendingKeyQuery selects the replacement agent key with the ID $1, but only while the key that it is
@@ -34,14 +37,42 @@ const (
 	ActionCommandCanceled = "command_void"
 )
 
-// QueueCommand queues and audits a command for a node's agent. It stores the given node policy with the
-// command, so that a node that is drained for a reboot can return to that policy afterwards.
+// QueueCommand queues and audits a command for a node's agent. policy is the node's present policy.
 func (t *Tx) QueueCommand(nodeID string, kind api.CommandKind, policy api.NodePolicy) error {
+	return t.queueCommand(nodeID, kind, policy, db.Detail{})
+}
+
+func (t *Tx) queueCommand(nodeID string, kind api.CommandKind, policy api.NodePolicy, detail db.Detail) error {
 	if _, err := t.Exec(addCommandQuery, nodeID, string(kind), t.Now, cmp.Or(t.Cause.By, t.Caller.String()), string(policy)); err != nil {
 		return err
 	}
-	_, err := t.Audit(ActionCommand, NodeSubject(nodeID), db.Detail{"verb": kind})
+	detail["verb"] = kind
+	_, err := t.Audit(ActionCommand, NodeSubject(nodeID), detail)
 	return err
+}
+
+// BeginCommand records that a node's agent begins a reboot or an installation of updates, and ends the work
+// that must make way for that. It does nothing for other commands.
+func (t *Tx) BeginCommand(nodeID string, command api.CommandKind) error {
+	kind, isWork := CommandWork(command)
+	if !isWork {
+		return nil
+	}
+	m, err := t.LoadMachineByNode(nodeID)
+	if err != nil {
+		return err
+	}
+	cause, err := FindCommandCause(t, nodeID, command)
+	if err != nil {
+		return err
+	}
+	defer t.ActFor(cause)() // attributes the audit entries to whoever requested the command
+	if command.NeedsDrain() {
+		if _, err := t.Audit(ActionBeginOrder, NodeSubject(nodeID), db.Detail{"verb": command}); err != nil {
+			return err
+		}
+	}
+	return t.BeginWork(m, kind, "the agent was asked to "+command.Describe())
 }
 
 // FindCommandCause returns who asked for a node's newest command of this kind, and why.
@@ -51,7 +82,26 @@ func FindCommandCause(from db.Querier, nodeID string, kind api.CommandKind) (api
 
 // FindCommands returns the commands that q selects for a node.
 func FindCommands(from db.Querier, q *db.Query, nodeID string) ([]api.NodeCommand, error) {
-	return db.Select[api.NodeCommand](from, q, nodeID)
+	return db.Collect(from, q, []any{nodeID}, ScanCommand)
+}
+
+// ScanCommand reads a row that has the CommandColumns.
+func ScanCommand(scan db.Scan) (c api.NodeCommand, err error) {
+	var instruction, result string
+	if err := scan(&c.Kind, &c.RequestedAt, &c.RequestedBy, &c.DeliveredAt, &instruction, &result); err != nil {
+		return c, err
+	}
+	if c.Kind == api.CommandGiveUp { // its instruction is a list of resources
+		return c, nil
+	}
+	var reported struct {
+		WaitsFor string `json:"waits_for"`
+		Error    string `json:"error"`
+	}
+	err = json.Unmarshal([]byte(cmp.Or(result, instruction, "{}")), &reported)
+	c.WaitsFor, c.Error = reported.WaitsFor, reported.Error
+	c.Unstoppable = c.Kind.NeedsDrain() && c.DeliveredAt != nil && result == ""
+	return c, err
 }
 
 // FindCommand returns a node's queued command of the given kind, or nil.
@@ -66,21 +116,20 @@ func FindCommand(from db.Querier, nodeID string, kind api.CommandKind) (*api.Nod
 }
 
 // cancelObsoleteCommands cancels the commands that no longer apply to a node. For an expunged or
-// decommissioned node, that is all of them. A node that is being removed never counts as drained, so a
-// reboot that waits for its drain is canceled, unless the agent has already received it.
+// decommissioned node, that is all of them. Otherwise it is the order that needs a drain, once there is none.
 func (t *Tx) cancelObsoleteCommands(n *api.Node) error {
 	removed := n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned
-	if !removed && n.Policy != api.PolicyGracefulRemove {
+	if n.Policy == api.PolicyQuiesce && !removed {
 		return nil
+	}
+	if !removed {
+		return t.withdrawOrder(n)
 	}
 	all, err := FindCommands(t, NodeCommandsQuery, n.ID)
 	if err != nil {
 		return err
 	}
 	for _, o := range all {
-		if !removed && (o.Kind != api.CommandRebootDrained || o.DeliveredAt != nil) {
-			continue
-		}
 		if err := t.CancelCommand(n, o); err != nil {
 			return err
 		}

@@ -41,15 +41,15 @@ func withRequestAudit(name string, f func(*Tx) error) func(*Tx) error {
 	}
 }
 
-// RequestNodeEvent is ApplyNodeEvent for an operator's request. It also adjusts a reboot or patch for
-// which the node is being drained: ending the drain cancels the undelivered command, and requesting a
-// drain keeps the node drained afterward. So the request can change something even if the node's
+// RequestNodeEvent is ApplyNodeEvent for an operator's request. Ending a drain or a removal also
+// cancels the node's retirement. Requesting a drain during a reboot or patch keeps the node drained
+// afterward. So the request can change something even if the node's
 // policy stays the same.
 func (t *Tx) RequestNodeEvent(m *Machine, e api.Event) error {
 	wasDrained := m.Node.Policy == api.PolicyQuiesce
 	cordonEndsDrain := e == lifecycle.NoProvision && wasDrained
 	if e == lifecycle.Resume || cordonEndsDrain {
-		if err := t.withdrawDrainCommands(m.Node); err != nil {
+		if err := t.cancelRetirement(m.Node); err != nil {
 			return err
 		}
 	}
@@ -71,27 +71,20 @@ func (t *Tx) RequestNodeEvent(m *Machine, e api.Event) error {
 	return err
 }
 
-// withdrawDrainCommands cancels the undelivered commands that retire a node or wait for its drain. It
-// refuses if the agent has already received a retire command.
-func (t *Tx) withdrawDrainCommands(n api.Node) error {
-	all, err := FindCommands(t, NodeCommandsQuery, n.ID)
+// cancelRetirement cancels the command to retire a node. It refuses if the agent has already received it.
+func (t *Tx) cancelRetirement(n api.Node) error {
+	c, err := FindCommand(t, n.ID, api.CommandRetire)
 	if err != nil {
 		return err
 	}
-	for _, o := range all {
-		if o.Kind == api.CommandRetire && o.DeliveredAt != nil {
-			p := api.Problemf(api.CodeConflict, "cannot resume node %s: its agent received the retire command at %s and cannot be stopped; "+
-				"after the removal, enroll its machine as a new node with a token", n.Title(), o.DeliveredAt.Format(time.RFC3339))
-			p.State = string(n.State)
-			return p
-		}
-		needsDrain := o.Kind == api.CommandRetire || o.Kind == api.CommandRebootDrained || o.Kind == api.CommandPatchDrained
-		if !needsDrain || o.DeliveredAt != nil {
-			continue
-		}
-		if err := t.CancelCommand(&n, o); err != nil {
-			return err
-		}
+	if c == nil {
+		return nil
 	}
-	return nil
+	if c.DeliveredAt == nil {
+		return t.CancelCommand(&n, *c)
+	}
+	p := api.Problemf(api.CodeConflict, "cannot resume node %s: its agent received the retire command at %s and cannot be stopped; "+
+		"after the removal, enroll its machine as a new node with a token", n.Title(), c.DeliveredAt.Format(time.RFC3339))
+	p.State = string(n.State)
+	return p
 }

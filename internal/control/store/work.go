@@ -9,10 +9,10 @@ import (
 )
 
 var (
-	// unansweredCommandsQuery leaves out a patch command that the agent has answered. Such a command
+	// unansweredCommandsQuery leaves out an order that the agent has answered. Such an order
 	// keeps its row until the planner has acted on the result.
 	unansweredCommandsQuery = db.Define("work/commands", `
-SELECT kind, requested_at, requested_by, delivered_at FROM node_commands WHERE node_id = $1 AND result = '' ORDER BY kind`)
+SELECT `+CommandColumns+` FROM node_commands WHERE node_id = $1 AND result = '' ORDER BY kind`)
 	busyMachinesQuery = db.Define("work/busy", `
 SELECT n.server_uuid FROM erasures e JOIN nodes n ON n.node_id = e.node_id WHERE e.state IN ('pending', 'running')
 UNION SELECT n.server_uuid FROM node_commands c JOIN nodes n ON n.node_id = c.node_id WHERE c.kind = 'reboot'
@@ -91,7 +91,8 @@ func FindWork(from db.Querier, m *Machine) ([]work.Item, error) {
 	}
 	for _, c := range commands {
 		if kind, isWork := CommandWork(c.Kind); isWork {
-			add(kind, work.CommandExit(c, m.Node.ID, bmc.Controllable()), "its agent was asked to %s", c.Kind.Describe())
+			// Whether the node is running is not known here, so the advice leads to a command that knows.
+			add(kind, work.CommandExit(c, m.Node.ID, false, false), "%s", work.DescribeCommand(c))
 		}
 	}
 	if bmc != nil && bmc.Operation.IsPending() {

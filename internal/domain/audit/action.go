@@ -61,7 +61,7 @@ var declarations = map[Effect]string{
 
 		confirm quiesce quiesced resume resumed no_provision graceful_remove retired rebooted patched
 		distrust_labels note rename reservoir fence override_budget acknowledge_foreign give_up_workloads keep_boot_records
-		keep_drained request command command_void next_key sign_certificate outage_began outage_ended agent_rolled_back
+		keep_drained request command command_void begin_order next_key sign_certificate outage_began outage_ended agent_rolled_back
 		declare declare_failed apply_failed recurring_drift resource_given_up reverted remove_secret
 		pause_config resume_config expire_pause
 		add_provider remove_provider grant grant_live grant_revoked grant_failed

@@ -164,6 +164,8 @@ func describe(e api.AuditEntry, c api.Cause) (phrase string, notable bool) {
 		return "request to " + verb.Describe() + " canceled", c.By == e.Actor
 	case e.Action == "command_void":
 		return reboot + " canceled", true
+	case e.Action == "begin_order":
+		return "agent permitted to " + verb.Describe(), false
 	case e.Action == "command":
 		return "agent asked to " + verb.Describe(), c.By == e.Actor
 	case e.Action == "label":

@@ -56,8 +56,21 @@ func PendingCommand(c api.NodeCommand, relative TimeFormat) string {
 		return c.Turn.Describe() + ", " + requested
 	}
 	delivery := "not delivered yet"
-	if c.DeliveredAt != nil {
+	switch {
+	case c.Unstoppable:
+		delivery = "begun " + relative(c.DeliveredAt) + ", and cannot be canceled"
+	case c.Kind.NeedsDrain() && c.DeliveredAt == nil:
+		delivery = "not begun yet"
+	case c.Kind == api.CommandPatch:
+		delivery = "in progress"
+	case c.DeliveredAt != nil:
 		delivery = "delivered " + relative(c.DeliveredAt)
+	}
+	if c.WaitsFor != "" {
+		delivery += "; it waits for " + c.WaitsFor
+	}
+	if c.Error != "" {
+		delivery += "; " + c.Error
 	}
 	return fmt.Sprintf("pending command, %s: %s (%s)", requested, c.Kind.Describe(), delivery)
 }

@@ -94,7 +94,7 @@ func ForcedRolloutImpacts(in Input, r api.Rollout) []api.Impact {
 	if r.Kind == api.RolloutReboot {
 		var remaining []string
 		for _, n := range r.Nodes {
-			if n.Step == api.RebootPending || n.Step == api.RebootPreparing || n.Step == api.RebootDraining {
+			if n.Step.AwaitsTurn() || n.Step == api.RebootDraining {
 				remaining = append(remaining, n.ID)
 			}
 		}

@@ -13,8 +13,8 @@ import (
 )
 
 // This file runs reboot rollouts, in which nodes take turns to be drained, rebooted and verified.
-// The planner only changes each node's step. The control plane assigns boot images, and queues or
-// cancels reboot commands to match, in the transaction that stores the blueprint. reboot_start.go
+// The planner only changes each node's step and order. The control plane assigns boot images, and gives or
+// withdraws orders to match, in the transaction that stores the blueprint. reboot_start.go
 // begins a node's turn, and reboot_follow.go follows it to its end.
 
 // A Booter is what reboot rollouts need to know about a booter.
@@ -31,19 +31,18 @@ type Booter struct {
 
 // A Boot is what reboot rollouts need to know about a node.
 type Boot struct {
-	ID                string       // the kernel's boot ID
-	Running           api.ImageRef // the image that it runs; zero if the agent does not report it
-	Assigned          api.ImageRef // the image for its next boot; zero if the machine boots an installed system
-	OnDisk            api.ImageRef // the image that it boots when no booter answers; zero if there is none
-	Unserved          bool         // it runs one of muster's images, but no boot record assigns it an image for its next boot
-	RecordSeq         int64        // change feed position of the last change to its boot records
-	Networks          []string     // names of the networks of its boot records
-	Queued, Delivered bool         // whether its command to reboot after a drain is queued, and has reached the agent
-	Completed         int64        // how many reboots after a drain it has completed
-	ApplyFailed       bool         // the agent's last apply failed
-	RestartedAt       time.Time    // when it last completed a forced reboot, or its power was cut
-	OtherWork         string       // describes other work, such as an erasure, that its turn has to wait for, or is ""
-	Patch             PatchCommand
+	ID          string       // the kernel's boot ID
+	Running     api.ImageRef // the image that it runs; zero if the agent does not report it
+	Assigned    api.ImageRef // the image for its next boot; zero if the machine boots an installed system
+	OnDisk      api.ImageRef // the image that it boots when no booter answers; zero if there is none
+	Unserved    bool         // it runs one of muster's images, but no boot record assigns it an image for its next boot
+	RecordSeq   int64        // change feed position of the last change to its boot records
+	Networks    []string     // names of the networks of its boot records
+	Completed   int64        // how many reboots after a drain it has completed
+	ApplyFailed bool         // the agent's last apply failed
+	RestartedAt time.Time    // when it last completed a forced reboot, or its power was cut
+	OtherWork   string       // describes other work, such as an erasure, that its turn has to wait for, or is ""
+	Order       Order
 
 	FailedResources []resource.Ref // the resources that failed in the agent's last apply
 	Services        Services
@@ -150,36 +149,37 @@ type rebootRollout struct {
 // A turn describes one of the two kinds of turn that a node can have in a rollout: one that only reboots
 // the node, or one that installs its updates.
 type turn struct {
-	verb             string         // as in "cannot reboot yet"
-	change           string         // as in "healthy after its reboot"
-	mayReboot        bool           // the turn can include a reboot
-	unprepared       bool           // the node has yet to select and download its updates
-	firstInstruction api.OrderStage // the patch stage that the agent is told to run when the turn begins, or ""
-	follow           func(*rebootRollout, *api.RolloutNode, *node)
+	verb       string         // as in "cannot reboot yet"
+	change     string         // as in "healthy after its reboot"
+	preparing  string         // as in "the node is downloading its updates"
+	mayReboot  bool           // the turn can include a reboot
+	firstOrder api.OrderStage // the order that the node gets with its drain
 }
 
 // turnOf returns the kind of a node's turn. Even in a patch rollout, a node that gets its updates
 // from a new image is only rebooted.
 func (rr *rebootRollout) turnOf(entry *api.RolloutNode) turn {
 	if !rr.rollout.Patches(*entry) {
-		return turn{verb: "reboot", change: "its reboot", mayReboot: true, follow: (*rebootRollout).followReboot}
+		return turn{verb: "reboot", change: "its reboot", preparing: "preparing its reboot", mayReboot: true, firstOrder: api.OrderReboot}
 	}
 	return turn{
-		verb:             "be patched",
-		change:           "its updates",
-		mayReboot:        !rr.rollout.Patch.NoReboot,
-		unprepared:       entry.Patch.Sources == "",
-		firstInstruction: api.OrderInstall,
-		follow:           (*rebootRollout).followPatch,
+		verb:       "be patched",
+		change:     "its updates",
+		preparing:  "downloading its updates",
+		mayReboot:  !rr.rollout.Patch.NoReboot,
+		firstOrder: api.OrderInstall,
 	}
 }
 
-// setStep moves a node to another step of the rollout, clears what belonged to its previous step,
-// and counts that as progress. reason may be "".
+// setStep moves a node to another step of the rollout, and withdraws its order. reason may be "".
 func (rr *rebootRollout) setStep(entry *api.RolloutNode, step api.RebootStep, reason string) {
-	if !keepsInstruction(entry.Step, step) {
-		entry.Patch.Stage = ""
-	}
+	entry.Order.Stage = ""
+	rr.setStepWithOrder(entry, step, reason)
+}
+
+// setStepWithOrder moves a node to another step of the rollout, clears what belonged to its previous step
+// except for its order, and counts that as progress. reason may be "".
+func (rr *rebootRollout) setStepWithOrder(entry *api.RolloutNode, step api.RebootStep, reason string) {
 	entry.Step, entry.StepAt = step, rr.input.CreatedAt
 	entry.Reason, entry.Deferral = reason, ""
 	entry.HealthyAt, entry.LastStart = time.Time{}, 0
@@ -205,10 +205,15 @@ func (rr *rebootRollout) wait(entry *api.RolloutNode, kind lineKind, args ...any
 
 // fail marks a node's turn as failed, and halts the rollout unless it is forced.
 func (rr *rebootRollout) fail(entry *api.RolloutNode, format string, args ...any) {
-	rr.setStep(entry, api.RebootFailed, fmt.Sprintf(format, args...))
-	// The failure may have left the node broken, so its next turn is a repair, which needs no maintenance
-	// window. That does not apply if the node has only failed to download its updates.
-	entry.Repair = !rr.turnOf(entry).unprepared
+	// Once the node is past its drain, the failure may have left it broken. Its next turn is then a repair,
+	// which needs no maintenance window.
+	entry.Repair = entry.Repair || entry.Step != api.RebootPreparing && entry.Step != api.RebootDraining
+	// The node keeps its order, and so stays drained, if an installation may be half done or a reboot has
+	// begun. Any other order is withdrawn, so that it cannot be carried out after the halt.
+	if entry.Step != api.RebootInstalling && !rr.orderOf(entry, rr.findNode(entry.ID)).isUnstoppable() {
+		entry.Order.Stage = ""
+	}
+	rr.setStepWithOrder(entry, api.RebootFailed, fmt.Sprintf(format, args...))
 	if rr.rollout.Forced {
 		return
 	}
@@ -251,9 +256,9 @@ func (rr *rebootRollout) recordProgress() {
 		case entry.Deferral != "":
 			r.Deferred = append(r.Deferred, entry.ID)
 			rr.obstacle = cmp.Or(rr.obstacle, "node "+entry.Title+" is deferred: "+entry.Reason)
-		case entry.Step == api.RebootPending || entry.Step == api.RebootPreparing || entry.Step == api.RebootDraining:
+		case entry.Step.AwaitsTurn() || entry.Step == api.RebootDraining:
 			left++
-		case entry.Step == api.RebootFailed && rr.turnOf(entry).unprepared && !r.Forced:
+		case entry.Step == api.RebootFailed && !entry.Prepared && !r.Forced:
 			left++
 		case entry.Step != api.RebootSkipped:
 			r.Started++
@@ -265,11 +270,14 @@ func (rr *rebootRollout) recordProgress() {
 	// Deferred nodes, which the rollout skips for now, keep it from completing only as long as no node has
 	// been verified. A rollback never waits for them, because it has already restored their boot images.
 	untried := r.Verified == 0 && len(r.Deferred) > 0 && r.RollbackOf == ""
-	// A node that is preparing, or is in its turn and past its drain, has a deadline of its own, after which
+	// A node that is preparing, or is in its turn and drained, has a deadline of its own, after which
 	// it fails. While there is such a node, the rollout need not be marked as stalled.
-	hasDeadline := rr.count(func(s api.RebootStep) bool {
-		return s == api.RebootPreparing || s.InFlight() && s != api.RebootDraining
-	}) > 0
+	hasDeadline := slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool {
+		if n.Step == api.RebootDraining {
+			return n.Reason != "" // see noteObstacle
+		}
+		return n.Step == api.RebootPreparing || n.Step.InFlight()
+	})
 	timeout := max(r.Deadline(), minStallTime) + rr.maxDNSWait()
 	switch {
 	case left == 0 && !untried:

@@ -20,6 +20,7 @@ func (rr *rebootRollout) followNodes() {
 	wasResumed := rr.rollout.State.Running() && !rr.rollout.Forced
 	for i := range rr.rollout.Nodes {
 		entry := &rr.rollout.Nodes[i]
+		rr.adoptOrder(entry)
 		if wasResumed && entry.Step == api.RebootFailed {
 			rr.retry(entry, rr.findNode(entry.ID))
 		}
@@ -43,51 +44,90 @@ func (rr *rebootRollout) isOverdue(entry *api.RolloutNode) bool {
 // longer in the database.
 func (rr *rebootRollout) followNode(entry *api.RolloutNode, n *node) {
 	hasLeft := n == nil || n.hasLeftFleet()
-	if hasLeft || n.input.Policy == api.PolicyGracefulRemove && !n.input.Boot.Delivered {
+	if hasLeft || n.input.Policy == api.PolicyGracefulRemove && !n.input.Boot.Order.isRebooting() {
 		rr.setStep(entry, api.RebootSkipped, "it is leaving the fleet")
 		return
 	}
 	boot := &n.input.Boot
 	if rr.wasRestartedInstead(entry, boot) {
-		if entry.Step == api.RebootPending || boot.ID != entry.BootID {
+		if entry.Step.AwaitsTurn() || boot.ID != entry.BootID {
 			rr.setStep(entry, api.RebootSkipped, "it was restarted with --now or through its BMC instead")
 			return
 		}
-		// The node has not come back from that restart yet. Its reboot command is canceled, but the node
+		// The node has not come back from that restart yet. Its order is withdrawn, but the node
 		// must count against the disruption budget until it returns.
 		if entry.Step == api.RebootDraining {
 			rr.setStep(entry, api.RebootRebooting, "")
 		}
 	}
-	rr.turnOf(entry).follow(rr, entry, n)
-}
-
-// followReboot moves a node through the steps of a turn that only reboots it.
-func (rr *rebootRollout) followReboot(entry *api.RolloutNode, n *node) {
+	if entry.Step == api.RebootPreparing {
+		rr.followPreparation(entry, n)
+	}
 	if entry.Step == api.RebootDraining {
-		rr.awaitRebootDelivery(entry, n)
+		rr.followDrain(entry, n)
+	}
+	if entry.Step == api.RebootInstalling {
+		rr.followInstallation(entry, n)
 	}
 	if entry.Step == api.RebootRebooting && rr.hasReturned(entry, n) {
-		entry.Reboots = n.input.Boot.Completed // so that isLateReboot does not count this reboot again
-		rr.checkImage(entry, &n.input.Boot)
+		rr.beginVerification(entry, boot)
 	}
-	if entry.Step == api.RebootVerifying {
+	if entry.Step != api.RebootVerifying {
+		return
+	}
+	if !rr.rollout.Patches(*entry) || rr.isPatchVerified(entry, n) {
 		rr.verifyNode(entry, n)
 	}
 }
 
-// awaitRebootDelivery moves a draining node to the step RebootRebooting once it has received its reboot
-// command. Until then, it reports what the node is waiting for.
-func (rr *rebootRollout) awaitRebootDelivery(entry *api.RolloutNode, n *node) {
+// followPreparation returns a node to the pending step once it is prepared.
+func (rr *rebootRollout) followPreparation(entry *api.RolloutNode, n *node) {
+	if rr.orderOf(entry, n).Result == nil && !n.isReachable() {
+		rr.deferNode(entry, cmp.Or(rr.deferral(n), api.DeferredDisconnected))
+		return
+	}
+	result := rr.awaitResult(entry, n, rr.turnOf(entry).preparing)
+	if result == nil {
+		return
+	}
+	entry.Prepared = true
+	if result.NeedsTurn || !rr.rollout.Patches(*entry) {
+		rr.setStep(entry, api.RebootPending, "")
+	} else {
+		rr.setStep(entry, api.RebootUnchanged, "")
+	}
+}
+
+// followDrain moves a draining node on once it has the permission for its order. Until then the turn can still
+// be called off, and followDrain reports what the node is waiting for.
+func (rr *rebootRollout) followDrain(entry *api.RolloutNode, n *node) {
+	o, next, doing := rr.orderOf(entry, n), api.RebootRebooting, "rebooting"
+	if rr.rollout.Patches(*entry) {
+		next, doing = api.RebootInstalling, "installing its updates"
+	}
+	hasRebooted := next == api.RebootRebooting && n.input.Boot.Completed > entry.Reboots
+	switch {
+	// An earlier attempt may have left the node half patched, so it stays drained if a repair fails.
+	case o.Begun, hasRebooted, o.Result != nil && (o.Result.Error == "" || entry.Repair):
+		rr.setStepWithOrder(entry, next, "")
+	case o.Result != nil:
+		rr.awaitResult(entry, n, doing)
+	case rr.isCanceled(entry, n):
+		rr.setStep(entry, api.RebootSkipped, "its drain was canceled")
+	case !n.isReachable():
+		rr.deferNode(entry, api.DeferredDrainInterrupted)
+	case rr.noteObstacle(entry, o, doing):
+	case next == api.RebootInstalling:
+		rr.wait(entry, drainingBeforePatch, entry.Title, entry.ID)
+	default:
+		rr.reportRebootWait(entry, n)
+	}
+}
+
+// reportRebootWait reports why a draining node has not been told to reboot.
+func (rr *rebootRollout) reportRebootWait(entry *api.RolloutNode, n *node) {
 	boot := &n.input.Boot
-	if boot.Delivered || boot.Completed > entry.Reboots {
-		rr.setStep(entry, api.RebootRebooting, "")
-		return
-	}
-	if rr.endLostDrain(entry, n) {
-		return
-	}
-	// Even after the drain, the control plane withholds the command while a booter might not boot the
+	// Even after the drain, the control plane withholds the order while a booter might not boot the
 	// node correctly.
 	isDrained := n.input.State == api.NodeQuiesced
 	stale := slices.IndexFunc(rr.input.Booters, func(booter Booter) bool {
@@ -103,28 +143,13 @@ func (rr *rebootRollout) awaitRebootDelivery(entry *api.RolloutNode, n *node) {
 	}
 }
 
-// endLostDrain skips a draining node whose reboot or patch command was canceled, and postpones one that
-// has disconnected. It reports whether the node has left the step RebootDraining.
-func (rr *rebootRollout) endLostDrain(entry *api.RolloutNode, n *node) bool {
-	hasCommand := n.input.Boot.Queued || rr.commandOf(entry, n).ID != ""
-	switch {
-	// The command is queued only when the plan that begins the drain is stored. Before that, a missing
-	// command does not mean a cancellation.
-	case !hasCommand && rr.isStored(entry.StepAt):
-		rr.setStep(entry, api.RebootSkipped, "its drain was canceled")
-	case !n.isReachable():
-		rr.deferNode(entry, api.DeferredDrainInterrupted)
-	}
-	return entry.Step != api.RebootDraining
-}
-
 // wasRestartedInstead reports whether a node's plain reboot has become unnecessary, because the node
-// was restarted by other means after the rollout began and before it received its command.
+// was restarted by other means after the rollout began and before it got the permission to reboot.
 func (rr *rebootRollout) wasRestartedInstead(entry *api.RolloutNode, boot *Boot) bool {
 	onlyReboots := rr.rollout.Patch == nil && entry.Image.Digest == "" && !entry.Repair
-	received := boot.Delivered || boot.Completed > entry.Reboots
+	permitted := boot.Order.isRebooting() || boot.Completed > entry.Reboots
 	hasBegun := entry.Step == api.RebootDraining || entry.Step == api.RebootRebooting
-	waits := entry.Step == api.RebootPending || hasBegun && !received
+	waits := entry.Step.AwaitsTurn() || hasBegun && !permitted
 	restarted := boot.RestartedAt.After(rr.rollout.StartedAt) && !clock.IsFuture(boot.RestartedAt, rr.input.CreatedAt)
 	return onlyReboots && waits && restarted
 }
@@ -132,42 +157,37 @@ func (rr *rebootRollout) wasRestartedInstead(entry *api.RolloutNode, boot *Boot)
 // hasReturned reports whether a rebooting node has connected from a new boot. If not, it adds the wait
 // to the plan's report, or marks the node as failed once it is overdue.
 func (rr *rebootRollout) hasReturned(entry *api.RolloutNode, n *node) bool {
-	boot := &n.input.Boot
-	returned := boot.Completed > entry.Reboots && boot.ID != entry.BootID
-	hasNotGoneDown := boot.ID == entry.BootID && n.isReachable()
+	boot, o := &n.input.Boot, rr.orderOf(entry, n)
 	switch {
-	case boot.Queued && !boot.Delivered && rr.isOverdue(entry): // in a patch rollout, this step begins before the reboot command is delivered
+	case boot.Completed > entry.Reboots && boot.ID != entry.BootID:
+		return true
+	case o.Result != nil:
+		rr.fail(entry, "%s", o.Result.Error)
+	case rr.isCanceled(entry, n): // in a patch rollout, this step begins before the permission to reboot
+		rr.setStep(entry, api.RebootSkipped, "its updates are installed, but its reboot was canceled")
+	case rr.noteObstacle(entry, o, "rebooting"):
+	case !rr.isOverdue(entry):
+		rr.wait(entry, rebootUnderWay, entry.Title)
+	case o.ID != "" && !o.Begun:
 		rr.fail(entry, "its reboot could not begin within %v; see muster boot booter ls, and muster machine explain %s",
 			rr.rollout.Deadline(), entry.ID)
-	case hasNotGoneDown && rr.isOverdue(entry): // a power cycle would interrupt the work that the agent is waiting for
+	case n.isReachable():
 		rr.fail(entry, "it did not return within %v, and is still connected from its earlier boot; "+
-			"its agent is waiting for other work or cannot reboot, and muster machine logs %s gives the cause", rr.rollout.Deadline(), entry.ID)
-	case !returned && rr.isOverdue(entry):
-		rr.fail(entry, "it did not return within %v; check its screen and power-cycle it", rr.rollout.Deadline())
-	case !returned:
-		rr.wait(entry, rebootUnderWay, entry.Title)
+			"muster machine logs %s may show what holds up its shutdown", rr.rollout.Deadline(), entry.ID)
 	default:
-		return true
+		rr.fail(entry, "it did not return within %v; check its screen and power-cycle it", rr.rollout.Deadline())
 	}
 	return false
 }
 
-// isLateReboot reports whether the plain reboot for which a node has failed has taken place since then, or
-// is still up to its connected agent. n may be nil.
-func (rr *rebootRollout) isLateReboot(entry *api.RolloutNode, n *node) bool {
-	onlyReboots := rr.rollout.Patch == nil && entry.Image.Digest == ""
-	if n == nil || !onlyReboots {
-		return false
-	}
-	boot := &n.input.Boot
-	return n.isReachable() && (boot.Delivered || boot.Completed > entry.Reboots)
-}
-
-// checkImage begins the verification of a node that has returned, unless it booted the wrong image.
-func (rr *rebootRollout) checkImage(entry *api.RolloutNode, boot *Boot) {
+// beginVerification begins the verification of a node that has returned, unless it booted the wrong image.
+func (rr *rebootRollout) beginVerification(entry *api.RolloutNode, boot *Boot) {
 	switch want := entry.Image; {
-	case want.Digest == "" || boot.Running.Digest == want.Digest:
+	case runsWantedImage(entry, boot):
 		rr.setStep(entry, api.RebootVerifying, "")
+		if rr.rollout.Patches(*entry) {
+			rr.giveOrder(entry, api.OrderVerify)
+		}
 	case boot.Running.Digest == "":
 		rr.fail(entry, "it returned without reporting its image, so %s is not confirmed; see muster boot explain", want.Name)
 	default:

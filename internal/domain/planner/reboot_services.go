@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -95,16 +96,15 @@ func (p *plan) reportSkippedNodes(r *api.Rollout) {
 // retry gives a failed node another attempt, because its rollout was resumed. If the node failed only
 // because some services did not come back, those are checked again without another reboot. n may be nil.
 func (rr *rebootRollout) retry(entry *api.RolloutNode, n *node) {
-	hasItsImage := n != nil && (entry.Image.Digest == "" || entry.Image.Digest == n.input.Boot.Running.Digest)
-	if len(entry.Difference) > 0 && hasItsImage {
+	if len(entry.Difference) > 0 && n != nil && runsWantedImage(entry, &n.input.Boot) {
 		rr.setStep(entry, api.RebootVerifying, "")
 		return
 	}
-	if rr.isLateReboot(entry, n) { // a new turn would reboot the node twice
-		rr.setStep(entry, api.RebootRebooting, "")
-		return
+	step := rr.resumedStep(entry, n)
+	if step == "" && entry.Order.Stage != api.OrderInstall { // an installation may be half done, so its node stays drained
+		entry.Order.Stage = ""
 	}
-	rr.setStep(entry, api.RebootPending, "")
+	rr.setStepWithOrder(entry, cmp.Or(step, api.RebootPending), "")
 }
 
 // A serviceVerdict is the result of comparing a node's services with those that ran before a rollout

@@ -50,18 +50,15 @@ func (rr *rebootRollout) startNodes() {
 				nodeDeferralChanged, entry.Title, describeRollout(r), cmp.Or(entry.Reason, "it is reachable again"))
 		}
 		switch boot := &n.input.Boot; {
-		case entry.Deferral != "", rr.turnOf(entry).unprepared:
+		case entry.Deferral != "":
+		case n.rebooting || boot.Order.isUnstoppable():
+			rr.wait(entry, earlierTurnUnfinished, entry.Title, entry.ID)
+		case !entry.Prepared:
 		case preparing && len(canaryPassed) == 0:
-			// Wait until all nodes have downloaded their updates, so that a failure on any of them halts
-			// the rollout before a node has been drained.
-		case n.rebooting || boot.Queued:
-			rr.wait(entry, earlierRebootUnfinished, entry.Title)
-		case boot.OtherWork != "" && entry.Patch.Stage == "":
-			// Wait for other work, such as an erasure. If Patch.Stage is set, this is a retry, and the
-			// "other work" is this rollout's own failed installation of updates, which is not waited for.
+			// Wait until all nodes are prepared, so that a failure on any of them halts the rollout before a
+			// node has been drained.
+		case boot.OtherWork != "":
 			rr.wait(entry, turnWaits, entry.Title, rr.turnOf(entry).verb, boot.OtherWork)
-		case alreadyRunsImage(entry, boot):
-			rr.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
 		case anyInTurn && !r.Forced && !canaryPassed[entry.Patch.Sources]: // a canary takes its turn alone
 		case isRoomLent && !r.Forced:
 		default:
@@ -80,10 +77,57 @@ func (rr *rebootRollout) startNodes() {
 	}
 }
 
+// maxPreparing limits how many nodes of a rollout prepare at once.
+const maxPreparing = 200
+
+// prepareNodes gives the reachable nodes the order to prepare their turn, which needs no disruption budget. It
+// reports whether any node is still doing that.
+func (rr *rebootRollout) prepareNodes() (unfinished bool) {
+	preparing := rr.count(func(s api.RebootStep) bool { return s == api.RebootPreparing })
+	if !rr.rollout.State.Running() {
+		return preparing > 0
+	}
+	for i := range rr.rollout.Nodes {
+		entry := &rr.rollout.Nodes[i]
+		if entry.Step != api.RebootPending {
+			continue
+		}
+		n := rr.findNode(entry.ID)
+		boot := &n.input.Boot
+		if rr.rollout.Patch != nil && alreadyRunsImage(entry, boot) && !boot.changesImage() {
+			// The node already runs the rollout's image, but the package repositories may have updates for
+			// it. So drop the image from its entry, and install package updates instead.
+			entry.Image, entry.Prepared = api.ImageRef{}, false
+			rr.rolloutsChanged = true
+		}
+		switch patches := rr.rollout.Patches(*entry); {
+		case rr.deferral(n) != "", boot.Order.isUnstoppable():
+		case patches && n.input.Illumos:
+			rr.setStep(entry, api.RebootSkipped, "it has neither apt nor dnf")
+		case patches && boot.changesImage():
+			rr.setStep(entry, api.RebootSkipped, "its next boot replaces its root with that of image "+
+				boot.Assigned.Name+", which would undo the updates; reboot it first")
+		case alreadyRunsImage(entry, boot):
+			rr.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
+		case !entry.Prepared && preparing < maxPreparing:
+			rr.setStep(entry, api.RebootPreparing, "")
+			rr.giveOrder(entry, api.OrderPrepare)
+			preparing++
+		}
+	}
+	return preparing > 0
+}
+
+// alreadyRunsImage reports whether the rollout has an image for a node, and the node was running
+// that image before the rollout reached it.
+func alreadyRunsImage(entry *api.RolloutNode, boot *Boot) bool {
+	return entry.Image.Digest != "" && entry.Image.Digest == boot.Running.Digest && entry.Previous.Digest == ""
+}
+
 // deferral returns why a node is left out of the rollout for now, or "".
 func (rr *rebootRollout) deferral(n *node) api.Deferral {
 	switch {
-	case n.input.Boot.Delivered && rr.rollout.RollbackOf != "" && !rr.hasMissed(rr.rollout.StartedAt, rr.rollout.Deadline()):
+	case n.input.Boot.Order.isRebooting() && rr.rollout.RollbackOf != "" && !rr.hasMissed(rr.rollout.StartedAt, rr.rollout.Deadline()):
 		return "" // it is still rebooting into the image that is being rolled back, so wait for it to return
 	case n.isUnapproved():
 		return api.DeferredNotApproved
@@ -214,7 +258,5 @@ func (rr *rebootRollout) startNode(entry *api.RolloutNode, n *node) {
 	}
 	entry.BootID, entry.Reboots = boot.ID, boot.Completed
 	rr.setStep(entry, api.RebootDraining, "")
-	if stage := rr.turnOf(entry).firstInstruction; stage != "" {
-		rr.instruct(entry, stage)
-	}
+	rr.giveOrder(entry, rr.turnOf(entry).firstOrder)
 }

@@ -180,7 +180,7 @@ func newFleetFacts(in Fleet) *fleetFacts {
 			f.awaitsRelease[l.Node] = true
 		} else if f.waits[l.Node].Text == "" || awaitsTurn[l.Node] {
 			f.waits[l.Node] = l
-			awaitsTurn[l.Node] = f.turnOf(l) == api.RebootPending
+			awaitsTurn[l.Node] = f.turnOf(l).AwaitsTurn()
 		}
 	}
 	f.longWaits = f.findLongWaits()

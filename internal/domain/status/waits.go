@@ -184,13 +184,13 @@ func (f *fleetFacts) checkWaits(l *itemList, n *api.Node, v *api.MachineView) {
 	}
 	for _, c := range f.OverdueCommands[n.ID] {
 		_, awaitsRollout := f.turns[n.ID]
-		awaitsRollout = awaitsRollout && (c.Kind == api.CommandRebootDrained || c.Kind == api.CommandPatchDrained)
+		awaitsRollout = awaitsRollout && c.Kind.NeedsDrain()
 		// The rollout, or the item for the node's removal, already reports such a command.
 		if awaitsRollout || draining && c.Kind == api.CommandRetire {
 			continue
 		}
-		line := api.PlanLine{Node: n.ID, Since: c.RequestedAt, Text: "its agent was asked to " + c.Kind.Describe()}
-		f.addLongWait(l, node, line, work.CommandExit(c, name, v.BMC != ""))
+		line := api.PlanLine{Node: n.ID, Since: c.RequestedAt, Text: work.DescribeCommand(c)}
+		f.addLongWait(l, node, line, work.CommandExit(c, name, n.Link == nil || !n.Link.Linked, v.BMC != ""))
 	}
 }
 

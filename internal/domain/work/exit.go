@@ -69,16 +69,30 @@ func LostNodeExit(ref string) Exit {
 	return Exit{"if the machine is lost for good", "machine expunge " + ref + " --reason REASON"}
 }
 
-// CommandExit returns the CLI command that ends the wait for a node's agent to carry out c.
-func CommandExit(c api.NodeCommand, ref string, hasBMC bool) Exit {
-	delivered := c.DeliveredAt != nil
+// DescribeCommand returns a clause about a node that has yet to carry out c.
+func DescribeCommand(c api.NodeCommand) string {
+	text := "its agent was asked to " + c.Kind.Describe()
 	switch {
-	case c.Kind == api.CommandRetire && delivered:
+	case c.Error != "":
+		return text + ", but " + c.Error
+	case c.WaitsFor != "":
+		return text + ", and waits for " + c.WaitsFor
+	}
+	return text
+}
+
+// CommandExit returns the CLI command that ends the wait for a node's agent to carry out c. It advises a
+// restart only if mayBeDown is set, that is, if the node is not known to be running.
+func CommandExit(c api.NodeCommand, ref string, mayBeDown, hasBMC bool) Exit {
+	switch {
+	case c.Kind == api.CommandRetire && c.DeliveredAt != nil:
 		return LostNodeExit(ref)
 	case c.Kind == api.CommandRetire:
 		return RemovalExit(ref)
-	case !delivered && (c.Kind == api.CommandRebootDrained || c.Kind == api.CommandPatchDrained):
+	case c.Kind.NeedsDrain() && !c.Unstoppable:
 		return Exit{"to cancel that and the drain", "machine uncordon " + ref}
+	case !mayBeDown:
+		return Exit{"to see how far it has come", "machine explain " + ref}
 	case hasBMC:
 		return Exit{"if it is stuck", "machine power cycle " + ref + " --now"}
 	}

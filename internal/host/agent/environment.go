@@ -72,9 +72,6 @@ type System interface {
 	Reboot() error
 	// PowerOff starts an orderly shutdown and returns without waiting for it.
 	PowerOff() error
-	// RebootObstacle names the work on the machine that a reboot must not interrupt, such as "the package
-	// manager". It returns "" if there is none.
-	RebootObstacle() string
 	// Updated reports whether another agent version has been installed, and a service manager will start
 	// that version when this process exits.
 	Updated() bool

@@ -103,6 +103,7 @@ type node struct {
 	report        *resource.Report // report awaiting delivery, or a poll's confirmation that the control plane has it
 	unrecovered   []resource.Line  // resources that ControlPlane.Recover left out, until a delivered report has named them
 	lastRejection string           // the reason that the agent last reported for rejecting a declaration
+	rebootError   string           // why the reboot that the last response asked for has failed
 	probeWanted   bool             // the control plane asked for a probe of the placements' health
 
 	// The connection to the control plane.

@@ -58,7 +58,7 @@ func (n *node) poll() error {
 	if d := response.Declaration; d != nil {
 		n.handleDeclaration(*d)
 	}
-	n.giveUp = response.GiveUp
+	n.giveUp, n.rebootError = response.GiveUp, ""
 	for _, command := range response.Commands {
 		n.handleCommand(command)
 	}
@@ -126,6 +126,7 @@ func (n *node) exchange() (response api.LinkResponse, err error) {
 		return response, nil
 	}
 	p := api.LinkPoll{CurrentGeneration: n.state.currentGeneration(), Shared: n.sharedCopies(), Pause: n.pauseForPoll()}
+	p.RebootError = n.rebootError
 	if err := n.answerProbe(&p); err != nil {
 		return response, err
 	}

@@ -144,13 +144,6 @@ func (l *fakeLink) ConfirmStopped() (api.StopReceipt, error) {
 func (l *fakeLink) Updated() bool     { return l.updated != "" && l.updated == l.state }
 func (l *fakeLink) MarkProven() error { l.proven++; return nil }
 
-func (l *fakeLink) RebootObstacle() string {
-	if l.now.Up < l.installsUntil {
-		return "the package manager"
-	}
-	return ""
-}
-
 func (l *fakeLink) Reboot() error {
 	l.logEvent("reboot")
 	return nil

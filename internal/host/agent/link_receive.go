@@ -82,19 +82,14 @@ func (n *node) handleCommand(kind api.CommandKind) {
 			return
 		}
 		n.trigger = resource.TriggerRetire
-	case api.CommandReboot, api.CommandRebootDrained:
+	case api.CommandReboot:
 		if n.rebooting { // the command is resent until the machine has rebooted
 			return
 		}
-		if kind == api.CommandRebootDrained {
-			if obstacle := n.System.RebootObstacle(); obstacle != "" {
-				n.Log("the reboot waits for " + obstacle + " to finish")
-				return // the command arrives again with the next poll
-			}
-		}
 		if err := n.System.Reboot(); err != nil {
 			n.Log("cannot reboot as requested: " + err.Error())
-			return
+			n.rebootError = "its reboot command failed: " + err.Error()
+			break // report that at once; the command arrives again when that poll ends
 		}
 		n.Log("rebooting at an operator's request")
 		n.rebooting = true

@@ -9,7 +9,7 @@ import (
 	"muster.internal/internal/host/burnjob"
 	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/logstream"
-	"muster.internal/internal/host/patchjob"
+	"muster.internal/internal/host/orderjob"
 	"muster.internal/internal/host/quorumpeer"
 	"muster.internal/internal/proto/setup"
 )
@@ -107,19 +107,21 @@ func (s erasureSubsystem) AfterPoll(_ context.Context, p *Poll) {
 }
 func (s erasureSubsystem) Close() { s.runner.Close() }
 
-// Patches returns the Subsystem that carries out patch instructions.
-func Patches(r *patchjob.Runner) Subsystem { return patchSubsystem{runner: r} }
+// Orders returns the Subsystem that carries out patches and reboots.
+func Orders(r *orderjob.Runner) Subsystem { return orderSubsystem{runner: r} }
 
-type patchSubsystem struct {
+type orderSubsystem struct {
 	NoHooks
-	runner *patchjob.Runner
+	runner *orderjob.Runner
 }
 
-func (s patchSubsystem) Declare(d *resource.Declaration)      { s.runner.SetDeclaration(d) }
-func (s patchSubsystem) BeforePoll(p *Poll)                   { p.Request.Patching = s.runner.Patching() }
-func (s patchSubsystem) AfterPoll(_ context.Context, p *Poll) { s.runner.Start(p.Response, p.API) }
+func (s orderSubsystem) Declare(d *resource.Declaration) { s.runner.SetDeclaration(d) }
+func (s orderSubsystem) BeforePoll(p *Poll)              { p.Request.Orders = s.runner.Reports() }
+func (s orderSubsystem) AfterPoll(_ context.Context, p *Poll) {
+	s.runner.Follow(p.Request, p.Response, p.API)
+}
 
-func (s patchSubsystem) BeginApply(d *resource.Declaration, trigger string) func(resource.Report, error) {
+func (s orderSubsystem) BeginApply(d *resource.Declaration, trigger string) func(resource.Report, error) {
 	return s.runner.BeginApply(d, trigger)
 }
 

@@ -18,7 +18,7 @@ import (
 	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/host/nodeclient"
-	"muster.internal/internal/host/patchjob"
+	"muster.internal/internal/host/orderjob"
 	"muster.internal/internal/proto/overlaykey"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sim"
@@ -39,7 +39,7 @@ type linkedNode struct {
 	contact nodeclient.Contact
 	journal *journal
 	quorum  *diskLock
-	patches *patchjob.Runner
+	orders  *orderjob.Runner
 
 	noRoute    atomic.Pointer[error] // why the applied network cuts the node off; nil if it does not
 	hasPatched atomic.Bool           // a patch has installed updates, and waits for an apply
@@ -136,7 +136,9 @@ func (l *linkedNode) startSubsystems(config *nodeclient.Config) {
 	guests := m.startGuests(ctx, l.nodeID)
 	l.node.Hypervisor = guests
 	l.quorum = m.startQuorum(ctx, l.log)
-	l.patches = patchjob.NewRunner(ctx, nodeclient.SystemClock{}, l.patch, l.requestApply, l.log)
+	l.orders = orderjob.NewRunner(ctx, orderjob.Config{
+		Clock: config.Clock, System: l, Patch: l.patch, RequestApply: l.requestApply, Wake: m.waker.Wake, Log: l.log,
+	})
 	config.Logs = logstream.NewServer(ctx, l.journal.sources)
 	config.Logs.Console = guests.console
 	config.Subsystems = append(config.Subsystems,
@@ -145,7 +147,7 @@ func (l *linkedNode) startSubsystems(config *nodeclient.Config) {
 		nodeclient.Background(guests.stop),
 		nodeclient.BurnIn(burnjob.NewRunner(ctx, burningMachine{m}, l.log)),
 		nodeclient.Erasures(erasejob.NewRunner(ctx, erasingNode{erasingMachine{m}, l}, eraseStep)),
-		nodeclient.Patches(l.patches),
+		nodeclient.Orders(l.orders),
 		&pollHooks{l: l},
 	)
 }

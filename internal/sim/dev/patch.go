@@ -11,7 +11,7 @@ import (
 // unreachable, so the preparation of a patch fails.
 const mirrorDownFile = "mirror-down"
 
-// patch implements patchjob.Func with the node's simulated packages. An installation takes Delays.Packages,
+// patch implements orderjob.Func with the node's simulated packages. An installation takes Delays.Packages,
 // and ends with an apply of d, as on a real node.
 func (l *linkedNode) patch(i api.Order, d *resource.Declaration) api.OrderResult {
 	if _, err := os.Stat(l.m.mirrorDown); err == nil && i.Stage == api.OrderPrepare {
@@ -20,13 +20,16 @@ func (l *linkedNode) patch(i api.Order, d *resource.Declaration) api.OrderResult
 	if i.Stage != api.OrderInstall {
 		return l.runPackageManager(i, d)
 	}
+	if err := l.orders.Permit(); err != nil {
+		return api.OrderResult{Error: err.Error()}
+	}
 	_ = l.m.wire.Sleep(l.ctx, l.m.delays.Packages) // runPackageManager checks whether the boot has ended
 	result := l.runPackageManager(i, d)
 	if d == nil || result.Error != "" {
 		l.m.waker.Wake() // report the packages as they are now
 		return result
 	}
-	if _, err := l.patches.AwaitApply(); err != nil {
+	if _, err := l.orders.AwaitApply(); err != nil {
 		return api.OrderResult{Error: "its updates are installed, but its declaration could not be applied: " + err.Error()}
 	}
 	return result
@@ -37,7 +40,7 @@ func (l *linkedNode) requestApply() {
 	l.m.waker.Wake()
 }
 
-// runPackageManager carries out i at once, unless this boot has ended. Nothing waits for a patchjob.Runner
+// runPackageManager carries out i at once, unless this boot has ended. Nothing waits for a orderjob.Runner
 // to stop, so it could otherwise change the packages of the next boot.
 func (l *linkedNode) runPackageManager(i api.Order, d *resource.Declaration) api.OrderResult {
 	l.m.mu.Lock()

@@ -13,7 +13,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/nodeclient"
-	"muster.internal/internal/host/patchjob"
+	"muster.internal/internal/host/orderjob"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sim/hypervisor"
 )
@@ -43,7 +43,7 @@ type machine struct {
 	kernel   *kernel // of the latest boot, like the next four fields
 	session  *sim.Session
 	waker    *nodeclient.Waker
-	patches  *patchjob.Runner
+	orders   *orderjob.Runner
 	trigger  string // why the agent must apply its declaration now, or ""
 	counted  bool   // the machine's placements are counted in the invariants
 	poll     *exchange
@@ -184,11 +184,13 @@ func (m *machine) runAgent() {
 	addresses.OnFailover = func(f client.Failover) { m.log(f.String()) }
 
 	m.waker, m.trigger = new(nodeclient.Waker), ""
-	m.patches = patchjob.NewRunner(w.ctx, m.kernel, m.patch, m.requestApplyAfterPatch, m.log)
+	m.orders = orderjob.NewRunner(w.ctx, orderjob.Config{
+		Clock: m.kernel, System: orderedSystem{m}, Patch: m.patch, RequestApply: m.requestApplyAfterPatch, Wake: m.wake, Log: m.log,
+	})
 	config := m.session.Config(addresses, m.log)
 	config.Machine, config.Store = monitoredSession{m.session, m}, monitoredStore{&m.node.Store, m}
 	config.Waker, config.Checkpoint = m.waker, m.checkpoint
-	config.Subsystems = append(config.Subsystems, nodeclient.Patches(m.patches))
+	config.Subsystems = append(config.Subsystems, nodeclient.Orders(m.orders))
 	m.kernel.exitErr = nodeclient.Run(w.ctx, config)
 }
 

@@ -34,13 +34,16 @@ func (w *simulation) patchNodes(names []string, p api.Patch) error {
 // with an installation.
 const installTime = 30 * time.Second
 
-// patch implements patchjob.Func. Like the real one, it has the agent apply its declaration after an
+// patch implements orderjob.Func. Like the real one, it has the agent apply its declaration after an
 // installation, and report the machine's packages afterward.
 func (m *machine) patch(i api.Order, d *resource.Declaration) api.OrderResult {
 	if m.node.Packages == nil {
 		m.offerUpdates()
 	}
 	if i.Stage == api.OrderInstall {
+		if err := m.orders.Permit(); err != nil {
+			return api.OrderResult{Error: err.Error()}
+		}
 		m.install()
 	}
 	m.w.invariants.noteActivity(m.w)
@@ -49,7 +52,7 @@ func (m *machine) patch(i api.Order, d *resource.Declaration) api.OrderResult {
 		m.wake()
 		return result
 	}
-	if _, err := m.patches.AwaitApply(); err != nil {
+	if _, err := m.orders.AwaitApply(); err != nil {
 		return api.OrderResult{Error: err.Error()}
 	}
 	return result
@@ -69,12 +72,11 @@ func (m *machine) install() {
 	m.w.must(m.kernel.Sleep(m.w.ctx, installTime))
 }
 
-func (s monitoredSession) RebootObstacle() string {
-	if s.m.installing {
-		return "the package manager"
-	}
-	return ""
-}
+// An orderedSystem implements orderjob.System.
+type orderedSystem struct{ m *machine }
+
+func (s orderedSystem) RebootObstacle() string { return "" }
+func (s orderedSystem) Reboot() error          { return s.m.Reboot() }
 
 func (s monitoredSession) TakeTrigger() (trigger string) {
 	trigger, s.m.trigger = s.m.trigger, ""

@@ -204,6 +204,9 @@ func (q *exchange) begin() (err error) {
 	if q.request.Missed || q.request.Skipped != nil { // the node may be returning, and need not upload anything
 		p.expectWork()
 	}
+	if len(q.request.Orders) > 0 {
+		p.expectWork()
+	}
 	if q.request.Probed {
 		p.schedulePlan(planSoon)
 	}
@@ -242,7 +245,7 @@ func (q *exchange) End() {
 
 // hasRepeats reports whether the poll's last check found commands that were already sent in reply to
 // another poll, which the agent may have abandoned. When this poll times out, the agent receives them again.
-func (q *exchange) hasRepeats() bool { return len(q.latest.Commands) > 0 || q.latest.Patch != nil }
+func (q *exchange) hasRepeats() bool { return len(q.latest.Commands) > 0 || q.latest.HasOrders() }
 
 // park holds a long poll open until there is an update.
 func (p *controlPlane) park(q *exchange) {

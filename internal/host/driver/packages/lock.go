@@ -25,6 +25,28 @@ func (p *Driver) IsRunning() bool {
 	})
 }
 
+// LockHolder describes the process for which IsRunning is true, or returns "" if there is none.
+func (p *Driver) LockHolder() string {
+	if !p.IsRunning() {
+		return ""
+	}
+	m, _ := p.findManager() // IsRunning has found it
+	return p.describeLock(m)
+}
+
+func (p *Driver) describeLock(m *manager) string {
+	return "the package manager's lock, held by " + lockHolder(p.root, m.locks)
+}
+
+// noteLocked is called whenever the driver finds the package manager locked and is going to wait.
+func (p *Driver) noteLocked(m *manager) {
+	// The lock may be held by the agent's own background refresh, which must give way.
+	if cancel := cancelBackground.Load(); cancel != nil && p.background == nil {
+		(*cancel)()
+	}
+	p.supervisor.waitFor(p.describeLock(m))
+}
+
 // lockingProcess reports whether another process holds a fcntl lock on f, and returns that process's ID.
 func lockingProcess(f *os.File) (pid int, isLocked bool) {
 	lock := unix.Flock_t{Type: unix.F_WRLCK}

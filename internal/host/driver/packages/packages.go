@@ -46,6 +46,7 @@ type Driver struct {
 	automatic   map[string]bool   // the packages marked as automatically installed; nil until IsAutomatic needs it
 	background  context.Context   // nil unless the driver belongs to a Watcher
 	abandoned   context.Context   // nil unless StopWith was called
+	supervisor  Supervisor        // zero unless SupervisedBy was called
 	canceled    context.Context   // nil unless CancelWith was called
 
 	declared []resource.Resource // the resources of the declaration that is being applied

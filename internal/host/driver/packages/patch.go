@@ -20,7 +20,7 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// This file carries out the control plane's instructions to update packages. The first stage saves a plan,
+// This file carries out the control plane's orders to update packages. The first stage saves a plan,
 // with private copies of the package lists and of the packages. Later changes on the distribution's
 // package mirror therefore do not affect what is installed.
 
@@ -42,7 +42,7 @@ type patchPlan struct {
 	Finished  bool     `json:"finished,omitempty"` // the installation has succeeded
 }
 
-// A patchRun carries out one patch instruction, which is one stage of a rollout on this machine.
+// A patchRun carries out one order, which is one stage of a rollout on this machine.
 type patchRun struct {
 	*Driver
 	*patcher
@@ -51,8 +51,9 @@ type patchRun struct {
 	declaration *resource.Declaration
 	dir         string // holds the plan, and the private copies of the package lists and packages
 	// kept maps the name of each package that the patch must not change to the reason.
-	kept map[string]string
-	plan patchPlan // zero until it is prepared
+	kept     map[string]string
+	plan     patchPlan // zero until it is prepared
+	hasBegun bool      // begin has succeeded
 }
 
 // An unsupportedError says why a machine cannot be patched as asked. Trying again does not help.
@@ -64,7 +65,7 @@ func (p *Driver) StopWith(ctx context.Context) *Driver {
 	return p
 }
 
-// Patch carries out the instruction i, which must be valid. d is the machine's declaration, or nil.
+// Patch carries out the order i, which must be valid. d is the machine's declaration, or nil.
 // image is the name of the image with which muster booted the machine, or "". Updating a package
 // does not make it a resource that the agent manages.
 func (p *Driver) Patch(i api.Order, d *resource.Declaration, image string) (result api.OrderResult) {
@@ -149,6 +150,9 @@ func (r *patchRun) loadPlan() (plan patchPlan) {
 }
 
 func (r *patchRun) savePlan() error {
+	if r.abandoned != nil && r.abandoned.Err() != nil {
+		return r.abandoned.Err() // a command that was killed may have left the plan incomplete
+	}
 	text, err := json.Marshal(r.plan)
 	if err == nil {
 		err = atomicfile.Replace(r.planFile(), text, 0o644)
@@ -248,7 +252,7 @@ func (r *patchRun) identifySources(s api.Software) (string, error) {
 	return fmt.Sprintf("%.20s-%.20s-%.10s-%x", s.OS, s.OSVersion, s.Arch, sum[:4]), err
 }
 
-// selectUpdates adds the updates that the instruction selects to the plan.
+// selectUpdates adds the updates that the order selects to the plan.
 func (r *patchRun) selectUpdates(s api.Software) error {
 	if !r.All && len(r.Packages) == 0 && !s.SecuritySource {
 		return unsupportedError{errors.New("none of its package sources marks security updates; add such a source, or install all updates")}
@@ -343,8 +347,11 @@ func (r *patchRun) install() error {
 		return err
 	}
 	if r.plan.Finished {
-		// The updates are installed already. The instruction is repeated because its result was lost,
+		// The updates are installed already. The order is repeated because its result was lost,
 		// or because the rollout has come back to this node.
+		if err := r.begin(); err != nil {
+			return err
+		}
 		return r.finish()
 	}
 	if r.plan.Rollout == "" {
@@ -356,6 +363,9 @@ func (r *patchRun) install() error {
 		return err
 	}
 	if err := r.adjustPlan(); err != nil {
+		return err
+	}
+	if err := r.begin(); err != nil {
 		return err
 	}
 	pending, before, err := r.pendingUpdates()

@@ -33,6 +33,9 @@ func checkDpkg(r *patchRun) error {
 // repairDpkg completes an interrupted run of dpkg. If packages stay unfinished, resuming the rollout
 // would fail again, so the error names those packages and the command that an operator must run.
 func (r *patchRun) repairDpkg() error {
+	if err := r.begin(); err != nil {
+		return err
+	}
 	out, failure := r.runScripts(r.manager.repair)
 	// Reinstall the packages that are still unfinished, first in the same version. If that version is
 	// gone from the mirror or fails again, try the newest version.

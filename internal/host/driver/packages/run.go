@@ -91,7 +91,12 @@ func (p *Driver) runWithin(timeout time.Duration, m *manager, command []string, 
 	})
 	defer stopWatching()
 
-	until := time.Now().Add(p.wait)
+	until, hasWaited := time.Now().Add(p.wait), false
+	defer func() {
+		if hasWaited {
+			p.supervisor.waitFor("")
+		}
+	}()
 	for {
 		// Keep the whole output. If part of a simulation were dropped, a removal could go unnoticed.
 		buffer := &tool.Tail{Limit: 16 << 20}
@@ -103,10 +108,8 @@ func (p *Driver) runWithin(timeout time.Duration, m *manager, command []string, 
 		if err := canceled.Err(); err != nil {
 			return out, err
 		}
-		// The lock may be held by the agent's own background refresh, which must give way.
-		if cancel := cancelBackground.Load(); cancel != nil && p.background == nil {
-			(*cancel)()
-		}
+		p.noteLocked(m)
+		hasWaited = true
 		if time.Now().After(until) {
 			return out, fmt.Errorf("%w by %s; gave up after %v", errLocked, lockHolder(p.root, m.locks), p.wait)
 		}

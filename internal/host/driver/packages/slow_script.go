@@ -12,23 +12,30 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// slowScriptTime is how long a package's script runs at least before LogSlowScripts names it.
+// slowScriptTime is how long a package's script runs at least before WatchScripts names it.
 const slowScriptTime = 15 * time.Second
 
-// LogSlowScripts logs each script of a package for which dpkg waits a long time, until ctx ends. Only a
-// person can tell a script that hangs from one that works, so the message says how to end it.
-func LogSlowScripts(ctx context.Context, log func(string)) {
-	var previous, logged packageScript
+// WatchScripts calls waitFor with each script of a package for which dpkg waits a long time, and with "" once
+// that has ended, until ctx ends. Only a person can tell a script that hangs from one that works, so the text
+// says how to end it.
+func WatchScripts(ctx context.Context, waitFor func(what string)) {
+	var previous, named packageScript
 	for ctx.Err() == nil {
 		script := findRunningScript("/proc")
-		isSlow := script.pid != 0 && script == previous
-		if isSlow && script != logged {
-			log(fmt.Sprintf("dpkg has waited more than %v for the %s script of package %s; if that hangs, run kill %d on the node",
-				slowScriptTime, script.name, script.owner, script.pid))
-			logged = script
+		switch isSlow := script.pid != 0 && script == previous; {
+		case script == named:
+		case isSlow:
+			waitFor(fmt.Sprintf("the %s script of package %s (if that hangs, run kill %d on the node)", script.name, script.owner, script.pid))
+			named = script
+		case named.pid != 0:
+			waitFor("")
+			named = packageScript{}
 		}
 		previous = script
 		ctxtime.Sleep(ctx, slowScriptTime)
+	}
+	if named.pid != 0 {
+		waitFor("")
 	}
 }
 

@@ -1,4 +1,4 @@
-package patchjob
+package orderjob
 
 import (
 	"context"

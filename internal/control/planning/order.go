@@ -1,0 +1,249 @@
+package planning
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
+)
+
+// This file keeps the nodes' stored orders, and the drains that they need, in step with the rollouts.
+
+var (
+	fleetOrdersQuery = defineNodeQuery("fleet/orders", "node_id", `
+SELECT `+store.OrderColumns+` FROM node_commands WHERE `+store.IsOrderCondition+` AND %s`)
+	capabilitiesQuery = db.DefineLookup("orders/capabilities", `SELECT node_id, version, capability FROM node_links WHERE node_id IN %s`)
+)
+
+// ActionOverride is the audit action for an emergency override of the disruption budget.
+const ActionOverride = "override_budget"
+
+// maxUnstoppable limits the length of api.Rollout.Unstoppable.
+const maxUnstoppable = 100
+
+// loadOrders fills in the state of each node's order.
+func loadOrders(r *nodeScope, all []FleetNode, indexByID map[string]int) error {
+	return r.Each(fleetOrdersQuery, nil, func(scan db.Scan) error {
+		o, err := store.ScanOrder(scan)
+		if err != nil {
+			return err
+		}
+		if i, exists := indexByID[o.NodeID]; exists {
+			all[i].Reboot.Order = planner.Order{ID: o.ID, Stage: o.Stage, Begun: o.BegunAt != nil, WaitsFor: o.WaitsFor, Result: o.Result}
+		}
+		return nil
+	})
+}
+
+// wantedOrder returns the order that rollout r wants its node n to have, or the zero value.
+func wantedOrder(r api.Rollout, n api.RolloutNode) api.NodeOrder {
+	if r.State.Ended() || n.Order.Stage == "" {
+		return api.NodeOrder{}
+	}
+	return n.Order
+}
+
+// replaceOrder withdraws the order of the machine's node, and gives it next unless that has no stage. It
+// begins or ends the drain to match.
+func replaceOrder(t *store.Tx, m *store.Machine, next api.Order) error {
+	last, err := store.FindOrder(t, m.Node.ID)
+	if err != nil {
+		return err
+	}
+	if last != nil && next.Stage != "" && last.ID == next.ID {
+		return nil // the rollout has adopted the order
+	}
+	if last.IsUnstoppable() {
+		last.Abandoned = true // the node stays drained until the order has ended
+		return t.PutOrder(last)
+	}
+
+	// One drain lasts through all attempts to install and the reboot. Each order hands the node's policy from
+	// before the drain on to the next, so that it can be restored.
+	before := m.Node.Policy
+	if last != nil {
+		if last.Stage.Disrupts() && before == api.PolicyQuiesce {
+			before = last.Policy
+		}
+		if err := t.DeleteOrder(&m.Node, last); err != nil {
+			return err
+		}
+		if last.Withdrawn && next.Stage == api.OrderReboot && next.Patches {
+			return nil // an operator has ended the drain during the installation, which cancels its reboot
+		}
+	}
+	if next.Stage.Disrupts() {
+		if _, _, refused := m.TransitionNode(lifecycle.Quiesce, lifecycle.Facts{}); refused != nil {
+			return nil // the node is being removed, and the next plan skips it
+		}
+		err = t.ApplyNodeEvent(m, lifecycle.Quiesce, lifecycle.Facts{})
+	} else {
+		err = EndRebootDrain(t, m, before)
+	}
+	if err != nil {
+		return err
+	}
+	if next.Stage == "" {
+		return nil
+	}
+	return t.GiveOrder(m.Node.ID, next, before)
+}
+
+// SaveOrderReport stores what the calling node has reported on its order during the given boot. It ignores a
+// report on another order, and on one that has a result.
+func (s *Service) SaveOrderReport(ctx context.Context, now time.Time, by api.Caller, bootID string, r api.OrderReport) error {
+	return s.Write(ctx, "saving the state of an order", now, by, func(t *store.Tx) error {
+		t.AllowOverAuditBudget() // the control plane asked for this report, so it must not be refused
+		o, err := store.FindOrder(t, by.NodeID)
+		if err != nil {
+			return err
+		}
+		if o == nil || o.ID != r.ID || o.Result != nil {
+			return nil
+		}
+		if t.Cause, err = findRolloutCause(t, o.Rollout); err != nil {
+			return err
+		}
+		if r.Phase == api.OrderBegun && o.BegunAt == nil && o.Stage.Disrupts() {
+			// A restore of the database has lost the permission, but the work goes on.
+			if err := t.BeginOrder(o, bootID); err != nil {
+				return err
+			}
+		}
+		o.WaitsFor, o.Result = r.WaitsFor, r.Result
+		if o.Result == nil {
+			return t.PutOrder(o)
+		}
+		if o.Stage == api.OrderInstall && o.Result.Error == "" {
+			detail := db.Detail{"updates": o.Result.Updates, "skipped": o.Result.Skipped}
+			if _, err := t.Audit(actionPatched, store.NodeSubject(by.NodeID), detail); err != nil {
+				return err
+			}
+		}
+		if !o.Abandoned {
+			return t.PutOrder(o)
+		}
+		m, err := t.LoadMachineByNode(by.NodeID)
+		if err != nil {
+			return err
+		}
+		if err := t.DeleteOrder(&m.Node, o); err != nil {
+			return err
+		}
+		return EndRebootDrain(t, m, o.Policy)
+	})
+}
+
+// findUnstoppable describes the work that the nodes of rollout r have begun and not ended.
+func findUnstoppable(from db.Querier, r api.Rollout) (texts []string, err error) {
+	for _, n := range r.Nodes {
+		if !wantedOrder(r, n).Stage.Disrupts() || len(texts) == maxUnstoppable {
+			continue
+		}
+		c, err := store.FindCommand(from, n.ID, n.Order.Stage.Command())
+		if err != nil {
+			return nil, err
+		}
+		if c != nil && c.Unstoppable {
+			texts = append(texts, c.DescribeUnstoppable(n.Title)+"; it stays drained until that has ended, or you run muster machine uncordon "+n.ID)
+		}
+	}
+	return texts, nil
+}
+
+// TooOldForOrders says why a node whose agent has the given version cannot take a turn.
+func TooOldForOrders(version string) string {
+	return "its agent, muster-host " + version + ", is too old for anything but an image upgrade or a reboot with --now; upgrade the agent first"
+}
+
+// checkTakeOrders returns a conflict if the new rollout r needs more of a node than its agent can do.
+func checkTakeOrders(t *store.Tx, r api.Rollout) error {
+	var ids []string
+	titles, tooOld := map[string]string{}, map[string]string{}
+	for _, n := range r.Nodes {
+		if n.Image.Digest == "" {
+			ids, titles[n.ID] = append(ids, n.ID), n.Title
+		}
+	}
+	if err := t.EachBatch(capabilitiesQuery, asKeys(ids), func(scan db.Scan) error {
+		var id, version string
+		var capability int
+		err := scan(&id, &version, &capability)
+		if capability >= api.MinCapability && capability < api.OrdersCapability {
+			tooOld[id] = TooOldForOrders(version)
+		}
+		return err
+	}); err != nil {
+		return err
+	}
+	return CheckEachNode(ids, func(id string) error {
+		if tooOld[id] == "" {
+			return nil
+		}
+		return api.Problemf(api.CodeConflict, "cannot %s node %s: %s", rebootVerb(r.Patch), titles[id], tooOld[id])
+	})
+}
+
+// EndRebootDrain ends the drain of a node that was drained for a reboot. It restores the given policy,
+// which the node had before the drain, unless an operator has changed the node's policy since then.
+func EndRebootDrain(t *store.Tx, m *store.Machine, before api.NodePolicy) error {
+	if before == api.PolicyQuiesce || m.Node.Policy != api.PolicyQuiesce {
+		return nil
+	}
+	if err := t.ApplyNodeEvent(m, lifecycle.Resume, lifecycle.Facts{}); err != nil {
+		return err
+	}
+	if before != api.PolicyNoProvision {
+		return nil
+	}
+	// The node was cordoned before the drain, so it is cordoned again.
+	return t.ApplyNodeEvent(m, lifecycle.NoProvision, lifecycle.Facts{})
+}
+
+// assignImage assigns an image to the machine's enrolled boot records. If oldImage is not
+// zero, it changes only the records that have oldImage.
+func assignImage(t *store.Tx, m *store.Machine, image, oldImage api.ImageRef) error {
+	for i, r := range m.BootRecords {
+		if r.ServerUUID != m.UUID || r.State != api.Enrolled {
+			continue
+		}
+		assigned := store.ImageRefOrZero(r.AssignedImage)
+		hasOtherImage := oldImage.Digest != "" && assigned.Digest != oldImage.Digest
+		if assigned == image || hasOtherImage {
+			continue
+		}
+		c := &netboot.BootRecordChange{Tx: t, Machine: m, Index: i, Record: r}
+		if _, err := c.Transition(lifecycle.Pin, lifecycle.Facts{}); err != nil {
+			return err
+		}
+		r.AssignedImage, c.Changed = &image, true
+		if err := c.Save(lifecycle.SetRecord, db.Detail{"assigned_pi": image}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// CheckCommandable returns a conflict unless the machine's node is active and its agent
+// has connected before.
+func CheckCommandable(t *store.Tx, m *store.Machine) error {
+	if err := m.CheckNodeActive(); err != nil {
+		return err
+	}
+	everConnected, err := t.Get(store.EverLinkedQuery, []any{m.Node.ID}, new(int))
+	if err != nil {
+		return err
+	}
+	if everConnected {
+		return nil
+	}
+	p := api.Problemf(api.CodeConflict, "cannot send a command to node %s: its agent has never connected; "+
+		"power-cycle the machine to restart it, or use muster machine remove to remove the node", m.Node.Title())
+	p.State = string(m.Node.State)
+	return p
+}
