@@ -11,11 +11,12 @@ type OrderStage string
 
 const (
 	// OrderPrepare precedes the drain, and changes no package and no service. For a patch, it selects the
-	// updates and downloads them.
+	// updates and downloads them. It ends with a TurnCheck.
 	OrderPrepare OrderStage = "prepare"
 	// OrderInstall installs the updates on the drained node, and then applies the node's declaration.
 	OrderInstall OrderStage = "install"
-	// OrderReboot reboots the drained node. It has a result only if it fails; a new boot ID completes it.
+	// OrderReboot repeats the check, and reboots the drained node.
+	// It has a result only if it fails; a new boot ID completes it.
 	OrderReboot OrderStage = "reboot"
 	// OrderVerify confirms after a reboot that the updates are in effect.
 	OrderVerify OrderStage = "verify"
@@ -45,6 +46,12 @@ type Order struct {
 	Stage   OrderStage `json:"stage"`
 	// Image is the image that the node will boot, or zero if the rollout has chosen none.
 	Image ImageRef `json:"image,omitzero"`
+	// Roots has the root file systems of the image that the node will boot, also if it keeps its image.
+	Roots []RootArchive `json:"roots,omitempty"`
+	// Remove names the leftovers that the node removes after its permission. Accepted names the faults that do
+	// not fail its check; see TurnCheck.Unmet.
+	Remove   Leftovers `json:"remove,omitzero"`
+	Accepted []string  `json:"accepted,omitempty"`
 
 	// Patches is set if the node's turn installs package updates. The remaining fields are zero otherwise.
 	Patches bool `json:"patches,omitempty"`
@@ -113,6 +120,8 @@ type OrderResult struct {
 	// NeedsTurn is set in the result of OrderPrepare if the rollout has work to do on the node:
 	// something to install or repair, or a reason to reboot.
 	NeedsTurn bool `json:"needs_turn,omitempty"`
+	// Check is set for OrderPrepare and OrderReboot. If it has an unmet requirement, Error is set too.
+	Check TurnCheck `json:"check,omitzero"`
 
 	// The remaining fields concern only patches.
 
@@ -153,7 +162,7 @@ type NodeOrder struct {
 
 // Order returns the order that rollout r has for its node n. It leaves Order.Versions empty.
 func (r Rollout) Order(n RolloutNode) Order {
-	o := Order{ID: n.Order.ID, Rollout: r.ID, Stage: n.Order.Stage, Image: n.Image}
+	o := Order{ID: n.Order.ID, Rollout: r.ID, Stage: n.Order.Stage, Image: n.Image, Remove: n.Remove, Accepted: n.GivenUp}
 	if r.Patches(n) {
 		o.Patches, o.Patch, o.Sources = true, *r.Patch, n.Patch.Sources
 		o.Repair = !r.ResumedAt.IsZero() // an operator has resumed the rollout

@@ -149,6 +149,8 @@ type RolloutNode struct {
 	// must not be modified.
 	Difference []string `json:"difference,omitempty"`
 	GivenUp    []string `json:"given_up,omitempty"`
+	// Check is the node's latest check. If the node has failed it, Difference names the unmet requirements.
+	Check NodeCheck `json:"check,omitzero"`
 	// Remove names the leftovers that the node's turn removes.
 	Remove Leftovers `json:"remove,omitzero"`
 	// FailedUnits names the units whose logs explain why the node failed its verification. They are among

@@ -3,6 +3,7 @@ package api
 import (
 	"encoding/hex"
 	"slices"
+	"time"
 
 	"muster.internal/api/resource"
 )
@@ -20,10 +21,19 @@ const (
 // image upgrade. The node checks before its drain, and again before its reboot.
 type TurnCheck struct {
 	// Requirements holds the requirements that apply to the turn. Anything doubtful is unchecked.
-	Requirements Requirements `json:"requirements"`
+	Requirements Requirements `json:"requirements,omitempty"`
 	// Unmet names the object of each fault that is not in Order.Accepted, such as "web.service" or "fstab:/srv".
 	// Unlike the text of a fault, the name is the same in every check, so a person is asked only once.
 	Unmet []string `json:"unmet,omitempty"`
+}
+
+// A NodeCheck is the latest check that a node of a rollout has reported. If the node has passed it, the
+// requirements that are met are left out.
+type NodeCheck struct {
+	TurnCheck
+	// PassedAt is zero unless the check lets the node's turn begin. BootID is the boot in which it was made.
+	PassedAt time.Time `json:"passed_at,omitzero"`
+	BootID   string    `json:"boot_id,omitempty"`
 }
 
 // MaxCheckNotes limits the faults, and the unchecked parts, that a TurnCheck lists for one requirement. Further

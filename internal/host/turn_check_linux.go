@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"os/exec"
+	"runtime"
 	"slices"
 	"time"
 
@@ -15,9 +16,42 @@ import (
 	"muster.internal/internal/host/driver/packages"
 	"muster.internal/internal/host/driver/systemd"
 	"muster.internal/internal/host/tool"
+	"muster.internal/internal/sys/diskspace"
 )
 
 // This file reads the facts that package turncheck judges, and finds what earlier updates have left behind.
+
+// CheckBoot implements orderjob.System.
+func (n *linuxNode) CheckBoot(ctx context.Context, o api.Order, c *turncheck.Check) {
+	if root := n.findNewRoot(o); root != nil {
+		n.checkRoomForRoot(c, *root, len(n.findNamedRoots(o)))
+		c.Unchecked(api.RequireFileSystems, "the new image brings its own /etc/fstab")
+		c.Unchecked(api.RequireServices, "the new image brings its own programs")
+		return
+	}
+	checkFileSystems(ctx, c)
+	driver := n.packageDriver()
+	if o.Patches && o.Stage == api.OrderPrepare && driver.IsUnfinished() {
+		c.Unchecked(api.RequireKernel, "the patch first completes an interrupted run of dpkg")
+		c.Unchecked(api.RequireServices, "the patch first completes an interrupted run of dpkg")
+		return
+	}
+	if n.image == "" { // the control plane checks that a booter or the node's disks supply the kernel of an image
+		driver.CheckKernel(c)
+	}
+	checkServices(ctx, c)
+}
+
+// checkRoomForRoot adds to c whether a root file system fits on the pool, once the given number of old ones are gone.
+func (n *linuxNode) checkRoomForRoot(c *turncheck.Check, root api.RootArchive, removed int) {
+	machine := n.e.linuxMachine()
+	space, err := diskspace.Measure(machine.VarDir())
+	room := turncheck.Room{Dir: "/" + api.PoolName, Free: space.Free, Err: err}
+	if present, _ := machine.RootNames(); !slices.Contains(present, root.Name) { // after an error, it counts as absent
+		room = turncheck.RoomForRoot(room, root.Size, removed)
+	}
+	c.Room(room)
+}
 
 // verifierTimeout limits each tool that verifies the configuration. findmnt can hang on a dead file server.
 const verifierTimeout = time.Minute
@@ -80,17 +114,54 @@ func (n *linuxNode) findLeftovers() api.Leftovers {
 	return api.Leftovers{Kernels: w.oldKernels.Packages(n.packageDriver()), Roots: *w.oldRoots}
 }
 
-// findOldRoots returns the value of api.Leftovers.Roots. It returns none if it cannot tell.
-func (n *linuxNode) findOldRoots() []string {
+// runningRoot returns the name of the root file system that the machine has booted, or "" if it is not of an image.
+func runningRoot() string {
 	cmdline, _ := os.ReadFile("/proc/cmdline")
 	args, _ := agent.ParseArgs(string(cmdline))
-	if n.image == "" || args.RootSum == "" {
+	return args.RootSum
+}
+
+// findOldRoots returns the value of api.Leftovers.Roots. It returns none if it cannot tell.
+func (n *linuxNode) findOldRoots() []string {
+	running := runningRoot()
+	if n.image == "" || running == "" {
 		return nil
 	}
-	names, err := n.e.linuxMachine().LocalBoot.OldRoots(args.RootSum)
+	names, err := n.e.linuxMachine().LocalBoot.OldRoots(running)
 	if err != nil {
 		n.Log("cannot list the root file systems of older images: " + err.Error())
 		return nil
 	}
 	return slices.Clip(names[:min(len(names), api.MaxLeftovers)])
+}
+
+// findNewRoot returns the archive of the root file system that the reboot of o boots, or nil if that is the running one.
+func (n *linuxNode) findNewRoot(o api.Order) *api.RootArchive {
+	i := slices.IndexFunc(o.Roots, func(a api.RootArchive) bool { return a.Arch == runtime.GOARCH })
+	if i < 0 || n.image == "" || o.Roots[i].Name == runningRoot() {
+		return nil
+	}
+	return &o.Roots[i]
+}
+
+// findNamedRoots returns the old root file systems that o names for removal, and does not boot.
+func (n *linuxNode) findNamedRoots(o api.Order) []string {
+	if len(o.Remove.Roots) == 0 {
+		return nil
+	}
+	return slices.DeleteFunc(n.findOldRoots(), func(name string) bool {
+		isBooted := slices.ContainsFunc(o.Roots, func(a api.RootArchive) bool { return a.Name == name })
+		return isBooted || !slices.Contains(o.Remove.Roots, name)
+	})
+}
+
+// RemoveOldRoots implements orderjob.System.
+func (n *linuxNode) RemoveOldRoots(o api.Order) error {
+	for _, name := range n.findNamedRoots(o) {
+		if err := n.e.linuxMachine().RemoveRoot(name); err != nil {
+			return err
+		}
+		n.Log("removed the root file system " + name + " of an older image")
+	}
+	return nil
 }

@@ -195,6 +195,7 @@ func printRolloutDetail(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdu
 	} else {
 		printRebootNodes(a, w, d.Nodes)
 	}
+	printChecks(a, w, d.Nodes)
 	if len(d.Next)+len(d.Waits)+len(d.Refused) > 0 {
 		fmt.Fprintln(w)
 		a.PrintPlanReport(w, api.PlanReport{Done: d.Next, Waits: d.Waits, Refused: d.Refused})
@@ -415,6 +416,24 @@ func printRebootNodes(a *cmdutil.App, w io.Writer, all []api.RolloutNode) {
 		return []any{n.Title, n.Step, n.Image.Name, n.Previous.Name, cmdutil.Plain(n.Reason)}
 	})
 	printRolloutTable(a, w, []string{"NODE", "STEP", "IMAGE", "PREVIOUS", "REASON"}, rows)
+}
+
+// printChecks prints the requirements of each node that has not passed its check, and what the checks left open.
+func printChecks(a *cmdutil.App, w io.Writer, nodes []api.RolloutNode) {
+	var rows [][]any
+	for _, n := range nodes {
+		if len(n.Check.Unmet) == 0 {
+			continue
+		}
+		for _, r := range n.Check.Requirements {
+			rows = append(rows, []any{n.Title, display.RequirementName(r.Name), display.RequirementState(r.State)})
+		}
+	}
+	printRolloutTable(a, w, []string{"NODE", "REQUIREMENT", "STATE"}, rows)
+	notes := explain.CheckNotes(nodes)
+	for _, note := range notes[:min(len(notes), cmdutil.MaxRows)] {
+		a.Warn(w, "%s", note)
+	}
 }
 
 // printPatch prints the nodes of a patch rollout, starting with those that need attention. It then prints

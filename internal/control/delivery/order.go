@@ -160,7 +160,7 @@ func (q *Poll) syncOrder(ctx context.Context) (*store.Order, error) {
 	if !o.isDue || q.rebootWaits {
 		return nil, nil
 	}
-	if o.Stage == api.OrderInstall {
+	if o.Sources != "" && o.Stage != api.OrderReboot {
 		o.Versions, err = db.Load(ctx, s.Read, "reading a rollout's versions", func(r *db.ReadTx) (map[string]string, error) {
 			return planning.FindVersions(r, o.Order.Order)
 		})
@@ -175,7 +175,8 @@ func (q *Poll) newsOf(o *store.Order) *api.OrderReport {
 	}
 	if q.request.Capability < api.OrdersCapability && o.Stage != api.OrderReboot {
 		if o.Stage == api.OrderPrepare && o.Image.Digest != "" {
-			return finished(api.OrderResult{NeedsTurn: true})
+			room := api.Requirement{Name: api.RequireRoom, State: api.RequirementUnchecked, Unchecked: []string{"its agent is too old to check"}}
+			return finished(api.OrderResult{NeedsTurn: true, Check: api.TurnCheck{Requirements: api.Requirements{room}}})
 		}
 		return finished(api.OrderResult{Error: planning.TooOldForOrders(q.request.Version), Unsupported: o.BegunAt == nil})
 	}

@@ -144,10 +144,26 @@ func (s *Service) findImpact(ctx context.Context, w planner.WhatIf) (api.DryRunR
 		result = api.DryRunResult{Impact: &d.Impact, Plan: &d.PlanPreview}
 	}
 	if len(upToDate) > 0 {
-		result.Impact.Notes = append(result.Impact.Notes,
-			api.JoinNames(upToDate)+": no such updates, as last reported; nothing will stop there unless the rollout finds some")
+		err = s.addUpToDate(ctx, result.Impact, upToDate)
 	}
-	return result, nil
+	return result, err
+}
+
+// addUpToDate adds to the preview of a patch the nodes that have reported no updates for it. It names their old
+// kernels all the same, because the rollout may find a new kernel that needs the room.
+func (s *Service) addUpToDate(ctx context.Context, p *api.ImpactPreview, nodes []api.NodeImpact) error {
+	if err := s.addTurnEffects(ctx, &api.ImpactPreview{Nodes: nodes}, planner.WhatIf{Patch: new(api.Patch)}); err != nil {
+		return err
+	}
+	var names []string
+	for _, n := range nodes {
+		names = append(names, n.Name)
+		if !n.Leftovers.IsZero() {
+			p.Nodes = append(p.Nodes, n)
+		}
+	}
+	p.Notes = append(p.Notes, api.JoinNames(names)+": no such updates, as last reported; nothing will stop there unless the rollout finds some")
+	return nil
 }
 
 // resolveMachines replaces the server UUIDs in w.Machines by the IDs of their nodes in w.Nodes. A
@@ -178,8 +194,8 @@ func (s *Service) resolveMachines(ctx context.Context, w *planner.WhatIf) error 
 }
 
 // leaveOutUpToDate applies only if w installs package updates once. It removes from w.Nodes the nodes
-// that, by their last report, have no matching updates and need no reboot, and returns their names.
-func (s *Service) leaveOutUpToDate(ctx context.Context, w *planner.WhatIf) (names []string, err error) {
+// that, by their last report, have no matching updates and need no reboot, and returns them.
+func (s *Service) leaveOutUpToDate(ctx context.Context, w *planner.WhatIf) (upToDate []api.NodeImpact, err error) {
 	// A recurring patch will also install future updates, so it affects nodes that are up to date today.
 	isRecurring := w.Window != nil
 	if w.Patch == nil || isRecurring {
@@ -198,11 +214,11 @@ func (s *Service) leaveOutUpToDate(ctx context.Context, w *planner.WhatIf) (name
 		if !n.UpdatesChecked || needsReboot || len(w.Patch.Select(n.PackageList)) > 0 {
 			outdated = append(outdated, id)
 		} else {
-			names = append(names, cmp.Or(n.Hostname, id))
+			upToDate = append(upToDate, api.NodeImpact{ID: id, Name: cmp.Or(n.Hostname, id)})
 		}
 	}
 	w.Nodes = outdated
-	return names, nil
+	return upToDate, nil
 }
 
 // recurringTurns describes, for a preview, what a recurring patch does to its nodes in each maintenance

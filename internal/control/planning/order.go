@@ -1,6 +1,7 @@
 package planning
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -91,7 +92,24 @@ func replaceOrder(t *store.Tx, m *store.Machine, next api.Order) error {
 	if next.Stage == "" {
 		return nil
 	}
+	if next.Roots, err = findNextRoots(t, m, next.Image); err != nil {
+		return err
+	}
 	return t.GiveOrder(m.Node.ID, next, before)
+}
+
+// findNextRoots returns the root file systems of the given image or, if that is zero, of the machine's assigned one.
+func findNextRoots(t *store.Tx, m *store.Machine, image api.ImageRef) ([]api.RootArchive, error) {
+	for _, r := range m.BootRecords {
+		if r.ServerUUID == m.UUID && r.State == api.Enrolled {
+			image = cmp.Or(image, store.ImageRefOrZero(r.AssignedImage))
+		}
+	}
+	if image.Digest == "" {
+		return nil, nil
+	}
+	found, _, err := store.FindImageByReference(t, image.Digest) // a deleted image has no roots
+	return found.RootArchives(), err
 }
 
 // SaveOrderReport stores what the calling node has reported on its order during the given boot. It ignores a

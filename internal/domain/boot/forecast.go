@@ -57,7 +57,7 @@ func (f *Forecast) Outlook(n *api.Node, bootRecords []api.BootRecord, local *api
 	case n.Link == nil:
 		return newOutlook(api.CertaintyUnknown, NoObstacle, "its agent has never reported what it boots")
 	case n.Link.Image.Digest == "":
-		return newOutlook(api.CertaintyUnknown, NoObstacle, "it runs an installed system, whose boot loader muster does not check")
+		return newOutlook(api.CertaintyUnknown, NoObstacle, "it runs an installed system, which checks itself before a rollout drains it")
 	}
 	o := f.fromNetwork(n, bootRecords, image)
 	switch {

@@ -34,3 +34,11 @@ func RequirementNotes(all api.Requirements) (notes []string) {
 	}
 	return notes
 }
+
+// RequirementFaults returns the reasons why requirements are not met.
+func RequirementFaults(all api.Requirements) (faults []string) {
+	for _, r := range all {
+		faults = append(faults, r.Faults...)
+	}
+	return faults
+}

@@ -225,7 +225,7 @@ func (t *ImpactText) addNodes(nodes []api.NodeImpact) {
 			add(true, "a reboot stops for good: "+api.JoinList(n.Lost))
 		}
 		if kernels := n.Leftovers.Kernels; len(kernels) > 0 {
-			add(false, "the patch removes old kernels: "+api.JoinList(kernels))
+			add(false, "before it installs updates, it removes old kernels: "+api.JoinList(kernels))
 		}
 		for _, root := range n.Leftovers.Roots {
 			add(true, "the upgrade deletes the root of an older image, with any files that were left in it: /"+api.PoolName+"/roots/"+root)

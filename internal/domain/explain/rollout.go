@@ -83,3 +83,18 @@ func PatchOutcome(n api.RolloutNode) string {
 	}
 	return strings.Join(parts, "; ")
 }
+
+// CheckNotes returns one line for each reason why a requirement in the nodes' checks is not met or is unchecked,
+// with the nodes to which it applies.
+func CheckNotes(nodes []api.RolloutNode) (lines []string) {
+	titles := map[string][]string{}
+	for _, n := range nodes {
+		for _, note := range display.RequirementNotes(n.Check.Requirements) {
+			titles[note] = append(titles[note], n.Title)
+		}
+	}
+	for _, note := range slices.Sorted(maps.Keys(titles)) {
+		lines = append(lines, api.JoinNames(titles[note])+": "+note)
+	}
+	return lines
+}

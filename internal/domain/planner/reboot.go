@@ -143,6 +143,7 @@ type rebootRollout struct {
 	*plan
 	rollout  *api.Rollout
 	obstacle string // the first thing that the rollout waits for
+	preparing int // nodes that are preparing
 	probes   int    // waiting nodes that have yet to answer a probe
 }
 

@@ -86,12 +86,15 @@ func (rr *rebootRollout) followPreparation(entry *api.RolloutNode, n *node) {
 		rr.deferNode(entry, cmp.Or(rr.deferral(n), api.DeferredDisconnected))
 		return
 	}
+	knewVersions := entry.Patch.Sources != ""
 	result := rr.awaitResult(entry, n, rr.turnOf(entry).preparing)
 	if result == nil {
 		return
 	}
 	entry.Prepared = true
-	if result.NeedsTurn || !rr.rollout.Patches(*entry) {
+	rr.recordCheck(entry, n, result.Check, knewVersions)
+	// A node that has failed must be verified, even if it has nothing left to install.
+	if result.NeedsTurn || entry.Repair || !rr.rollout.Patches(*entry) {
 		rr.setStep(entry, api.RebootPending, "")
 	} else {
 		rr.setStep(entry, api.RebootUnchanged, "")
@@ -162,7 +165,7 @@ func (rr *rebootRollout) hasReturned(entry *api.RolloutNode, n *node) bool {
 	case boot.Completed > entry.Reboots && boot.ID != entry.BootID:
 		return true
 	case o.Result != nil:
-		rr.fail(entry, "%s", o.Result.Error)
+		rr.failOrder(entry, o.Result)
 	case rr.isCanceled(entry, n): // in a patch rollout, this step begins before the permission to reboot
 		rr.setStep(entry, api.RebootSkipped, "its updates are installed, but its reboot was canceled")
 	case rr.noteObstacle(entry, o, "rebooting"):

@@ -94,7 +94,7 @@ func (rr *rebootRollout) awaitResult(entry *api.RolloutNode, n *node, doing stri
 	case result.Unsupported:
 		rr.setStep(entry, api.RebootSkipped, result.Error)
 	case result.Error != "":
-		rr.fail(entry, "%s", result.Error)
+		rr.failOrder(entry, result)
 	default:
 		recordUpdates(entry, result)
 		return result

@@ -81,7 +81,7 @@ func (rr *rebootRollout) acceptAdvice(entry *api.RolloutNode) string {
 }
 
 // reportSkippedNodes adds an item to the fleet status for each node that a recurring patch has skipped
-// to protect its workloads.
+// to protect its workloads, or because it did not pass its check.
 func (p *plan) reportSkippedNodes(r *api.Rollout) {
 	if !r.Recurring {
 		return
@@ -89,7 +89,7 @@ func (p *plan) reportSkippedNodes(r *api.Rollout) {
 	for _, entry := range r.Nodes {
 		if entry.Step == api.RebootSkipped && len(entry.Difference) > 0 && p.findNode(entry.ID) != nil {
 			p.reportAdvice(subject{node: entry.ID}, api.AttentionSecurityUpdates, "machine patch "+entry.ID,
-				nodeSkippedByPatch, describeLosses(entry.Difference))
+				nodeSkippedByPatch, entry.Reason)
 		}
 	}
 }
@@ -97,7 +97,8 @@ func (p *plan) reportSkippedNodes(r *api.Rollout) {
 // retry gives a failed node another attempt, because its rollout was resumed. If the node failed only
 // because some services did not come back, those are checked again without another reboot. n may be nil.
 func (rr *rebootRollout) retry(entry *api.RolloutNode, n *node) {
-	if len(entry.Difference) > 0 && n != nil && runsWantedImage(entry, &n.input.Boot) {
+	hasLostServices := len(entry.Difference) > 0 && len(entry.Check.Unmet) == 0
+	if hasLostServices && n != nil && runsWantedImage(entry, &n.input.Boot) {
 		rr.setStep(entry, api.RebootVerifying, "")
 		return
 	}

@@ -83,9 +83,9 @@ const maxPreparing = 200
 // prepareNodes gives the reachable nodes the order to prepare their turn, which needs no disruption budget. It
 // reports whether any node is still doing that.
 func (rr *rebootRollout) prepareNodes() (unfinished bool) {
-	preparing := rr.count(func(s api.RebootStep) bool { return s == api.RebootPreparing })
+	rr.preparing = rr.count(func(s api.RebootStep) bool { return s == api.RebootPreparing })
 	if !rr.rollout.State.Running() {
-		return preparing > 0
+		return rr.preparing > 0
 	}
 	for i := range rr.rollout.Nodes {
 		entry := &rr.rollout.Nodes[i]
@@ -109,13 +109,20 @@ func (rr *rebootRollout) prepareNodes() (unfinished bool) {
 				boot.Assigned.Name+", which would undo the updates; reboot it first")
 		case alreadyRunsImage(entry, boot):
 			rr.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
-		case !entry.Prepared && preparing < maxPreparing:
-			rr.setStep(entry, api.RebootPreparing, "")
-			rr.giveOrder(entry, api.OrderPrepare)
-			preparing++
+		case !entry.Prepared && rr.preparing < maxPreparing:
+			rr.beginPreparation(entry)
 		}
 	}
-	return preparing > 0
+	return rr.preparing > 0
+}
+
+func (rr *rebootRollout) beginPreparation(entry *api.RolloutNode) {
+	if rr.rollout.Recurring { // it has no preview that could name the old kernels
+		entry.Remove.Kernels = rr.findNode(entry.ID).input.Boot.Services.Leftovers.Kernels
+	}
+	rr.setStep(entry, api.RebootPreparing, "")
+	rr.giveOrder(entry, api.OrderPrepare)
+	rr.preparing++
 }
 
 // alreadyRunsImage reports whether the rollout has an image for a node, and the node was running
@@ -176,7 +183,10 @@ func (rr *rebootRollout) reserveNode(entry *api.RolloutNode, n *node) stopWait {
 		}
 		// Check that the reboot stops no workload that nothing would start again. This comes after
 		// responseWait, because the agent's answer includes the node's current services.
-		return rr.lossBlocker(entry, n)
+		if loss := rr.lossBlocker(entry, n); loss != "" {
+			return loss
+		}
+		return rr.checkWait(entry, n)
 	}
 	return rr.requestStop(stop{cause: cause, n: n, indexes: stopping, rollout: rr.rollout.ID, ready: ready})
 }

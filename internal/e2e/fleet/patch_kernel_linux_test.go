@@ -95,7 +95,7 @@ systemctl daemon-reload; apt-get update; apt-get install -y linux-image-test`)
 			if r.State != api.RolloutHalted || !strings.Contains(r.Reason, "/boot has") || r.Nodes[0].BootID != "" {
 				t.Fatalf("got %+v, want a halt for the room in /boot before the drain", r)
 			}
-			f.mustSucceed(f.Admin.UndoRollout(f.Context(), r.ID, api.UndoRolloutRequest{}))
+			f.mustSucceed(f.Admin.UndoRollout(f.Context(), r.ID, api.RolloutRequest{}))
 		}
 
 		var wantRemoved []string
@@ -103,7 +103,6 @@ systemctl daemon-reload; apt-get update; apt-get install -y linux-image-test`)
 			wantRemoved = []string{testKernel(n - 3)}
 		}
 		f.waitUntil(fmt.Sprintf("the preview names %q", wantRemoved), func() bool {
-			m.refreshSoftware()
 			requests, err := api.Record(f.Context(), func(ctx context.Context) error { _, err := f.Admin.PatchNodes(ctx, request); return err })
 			f.mustSucceed(nil, err)
 			preview, err := f.Admin.DryRun(f.Context(), api.DryRunRequest{Requests: requests})

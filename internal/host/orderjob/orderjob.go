@@ -13,6 +13,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/backoff"
+	"muster.internal/internal/domain/turncheck"
 )
 
 // A Func carries out a valid order of a patch, other than its reboot. d is the machine's declaration, and may
@@ -29,6 +30,10 @@ type ControlPlane interface {
 type System interface {
 	// RebootObstacle names the work that a reboot must not interrupt, such as "the package manager", or returns "".
 	RebootObstacle() string
+	// CheckBoot adds to c whether the machine would come back from the reboot that is part of the turn of o.
+	CheckBoot(ctx context.Context, o api.Order, c *turncheck.Check)
+	// RemoveOldRoots deletes the root file systems that o names, unless a boot needs them.
+	RemoveOldRoots(o api.Order) error
 	// Reboot starts an orderly reboot and returns without waiting for it.
 	Reboot() error
 }
@@ -158,12 +163,9 @@ func (r *Runner) carryOut(j *job) *api.OrderResult {
 	}
 	switch {
 	case o.Stage == api.OrderReboot:
-		if err := r.reboot(); err != nil {
-			return &api.OrderResult{Error: err.Error()}
-		}
-		return nil
+		return r.checkAndReboot(o)
 	case !o.Patches: // a reboot has nothing to download
-		return &api.OrderResult{NeedsTurn: true}
+		return r.check(o, api.OrderResult{NeedsTurn: true})
 	case o.Stage == api.OrderInstall:
 		defer r.endInstallation(false)
 		if err := r.beginInstallation(); err != nil {
@@ -173,15 +175,33 @@ func (r *Runner) carryOut(j *job) *api.OrderResult {
 	r.mu.Lock()
 	d := r.declaration
 	r.mu.Unlock()
-	return new(r.config.Patch(o, d))
+	result := r.config.Patch(o, d)
+	if o.Stage == api.OrderPrepare {
+		return r.check(o, result)
+	}
+	return &result
 }
 
-// reboot reboots the machine once nothing is in the way and the control plane has permitted it.
-func (r *Runner) reboot() error {
+// checkAndReboot reboots the machine once nothing is in the way, if it passes its check. It then returns nil.
+func (r *Runner) checkAndReboot(o api.Order) *api.OrderResult {
 	if err := r.awaitClear(r.config.System.RebootObstacle); err != nil {
+		return &api.OrderResult{Error: err.Error()}
+	}
+	if result := r.check(o, api.OrderResult{NeedsTurn: true}); result.Error != "" {
+		return result
+	}
+	if err := r.reboot(o); err != nil {
+		return &api.OrderResult{Error: err.Error()}
+	}
+	return nil
+}
+
+// reboot reboots the machine once the control plane has permitted it.
+func (r *Runner) reboot(o api.Order) error {
+	if err := r.Permit(); err != nil {
 		return err
 	}
-	if err := r.Permit(); err != nil {
+	if err := r.config.System.RemoveOldRoots(o); err != nil {
 		return err
 	}
 	if err := r.awaitClear(r.config.System.RebootObstacle); err != nil { // the answer may have taken long

@@ -65,6 +65,61 @@ func TestPatchHaltsWhileMirrorIsDown(t *testing.T) {
 	f.Succeed("rollout status "+id, `web1 \(\w+\) +done`)
 }
 
+func TestUnmetRequirementHaltsUntilItIsRepairedOrAccepted(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1, func(c *dev.Config) { c.SecurityUpdates = true })
+	const fault = "/etc/fstab requires LABEL=data for /srv"
+	bootID := func() string {
+		t.Helper()
+		n, err := find.Node(t.Context(), f.Client(), "web1")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return n.Link.BootID
+	}
+	// halt runs a command that must halt without a reboot, and returns the command that resumes its rollout.
+	halt := func(command, want string) (resume, code string) {
+		t.Helper()
+		before := bootID()
+		f.Expect(1, "", command+clitest.Wait, want+": "+fault)
+		r := f.LatestRollout()
+		code = r.Nodes[0].DifferenceCode()
+		f.Succeed("rollout status "+r.ID, `file systems +not met`, "--confirm "+code)
+		f.Eventually("machine ls", "web1 .*in_service")
+		if after := bootID(); after != before {
+			t.Fatalf("%s: got the boot %s, want the node to stay in %s", command, after, before)
+		}
+		return "rollout resume " + r.ID, code
+	}
+	expectReboot := func(command string) {
+		t.Helper()
+		before := bootID()
+		f.Succeed(command + clitest.Wait)
+		if bootID() == before {
+			t.Fatalf("%s did not reboot the node", command)
+		}
+	}
+
+	f.WriteFile("dev/missing-disk", "")
+	resume, code := halt("machine reboot web1 --yes", "before its turn")
+	if entry := f.LatestRollout().Nodes[0]; entry.BootID != "" {
+		t.Errorf("got %+v, want a node whose drain has not begun", entry)
+	}
+	halt(resume, "before its turn")
+	expectReboot(resume + " --confirm " + code)
+	expectReboot("machine reboot web1 --now --yes --reason emergency")
+
+	// The disk disappears only after the first check.
+	f.WriteFile("dev/missing-disk", string(api.OrderReboot))
+	resume, code = halt("machine patch web1 --yes", "before its reboot")
+	expectReboot(resume + " --confirm " + code)
+	resume, _ = halt("machine reboot web1 --image simulated-2 --yes", "before its reboot")
+	if err := os.Remove(filepath.Join(f.Dir, "dev/missing-disk")); err != nil {
+		t.Fatal(err)
+	}
+	expectReboot(resume)
+}
+
 func TestPatchOutsideWindow(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 2, func(c *dev.Config) { c.SecurityUpdates = true })

@@ -1,15 +1,35 @@
 package dev
 
 import (
+	"context"
 	"os"
+	"path/filepath"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/turncheck"
 )
 
 // mirrorDownFile names a file in the state directory. While the file exists, the package mirror is
 // unreachable, so the preparation of a patch fails.
 const mirrorDownFile = "mirror-down"
+
+// missingDiskFile names a file in the state directory. While it exists, every node's /etc/fstab requires a disk
+// that is missing. If the file holds the name of an api.OrderStage, only that stage finds the disk missing.
+const missingDiskFile = "missing-disk"
+
+// CheckBoot implements orderjob.System.
+func (l *linkedNode) CheckBoot(_ context.Context, o api.Order, c *turncheck.Check) {
+	stage, err := os.ReadFile(filepath.Join(filepath.Dir(l.m.mirrorDown), missingDiskFile))
+	findings := ""
+	if err == nil && (len(stage) == 0 || string(stage) == string(o.Stage)) {
+		findings = "   [E] unreachable on boot required source: LABEL=data\n"
+	}
+	c.FileSystems("LABEL=data /srv ext4 defaults\n", findings, false)
+}
+
+// RemoveOldRoots implements orderjob.System. A simulated node keeps no old roots.
+func (l *linkedNode) RemoveOldRoots(api.Order) error { return nil }
 
 // patch implements orderjob.Func with the node's simulated packages. An installation takes Delays.Packages,
 // and ends with an apply of d, as on a real node.

@@ -2,10 +2,12 @@ package scenario
 
 import (
 	"cmp"
+	"context"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/turncheck"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/sim"
 )
@@ -76,6 +78,8 @@ func (m *machine) install() {
 type orderedSystem struct{ m *machine }
 
 func (s orderedSystem) RebootObstacle() string { return "" }
+func (s orderedSystem) CheckBoot(context.Context, api.Order, *turncheck.Check) {}
+func (s orderedSystem) RemoveOldRoots(api.Order) error { return nil }
 func (s orderedSystem) Reboot() error          { return s.m.Reboot() }
 
 func (s monitoredSession) TakeTrigger() (trigger string) {

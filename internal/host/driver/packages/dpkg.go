@@ -90,6 +90,12 @@ func (p *Driver) findUnfinished() ([]dpkgRecord, error) {
 	return slices.DeleteFunc(records, func(r dpkgRecord) bool { return !r.isUnfinished() }), err
 }
 
+// IsUnfinished reports whether dpkg is known to have work left on a package.
+func (p *Driver) IsUnfinished() bool {
+	unfinished, _ := p.findUnfinished() // there are none without dpkg
+	return len(unfinished) > 0
+}
+
 // listStates returns the names of packages, each with its state.
 func listStates(records []dpkgRecord) string {
 	var names []string

@@ -89,18 +89,19 @@ func (o *OldKernels) Packages(p *Driver) []string {
 	return o.packages
 }
 
-// findNamedKernels returns those old kernels whose packages are all among the named ones.
-func (p *Driver) findNamedKernels(named []string) []oldKernel {
+// findNamedKernels returns those old kernels whose packages the order names for removal.
+func (r *patchRun) findNamedKernels() []oldKernel {
+	named := r.Remove.Kernels
 	if len(named) == 0 {
 		return nil
 	}
-	isUnnamed := func(name string) bool { return !slices.Contains(named, name) }
-	return slices.DeleteFunc(p.findOldKernels(), func(k oldKernel) bool { return slices.ContainsFunc(k.packages, isUnnamed) })
+	isUnnamed := func(name string) bool { return !slices.Contains(named, name) || r.kept[name] != "" }
+	return slices.DeleteFunc(r.findOldKernels(), func(k oldKernel) bool { return slices.ContainsFunc(k.packages, isUnnamed) })
 }
 
-// removeOldKernels removes the named packages, as far as they still belong to old kernels.
-func (r *patchRun) removeOldKernels(named []string) error {
-	names := packagesOf(r.findNamedKernels(named))
+// removeOldKernels removes the packages that the order names, as far as they still belong to old kernels.
+func (r *patchRun) removeOldKernels() error {
+	names := packagesOf(r.findNamedKernels())
 	if len(names) == 0 {
 		return nil
 	}

@@ -86,6 +86,9 @@ func (p *Driver) Patch(i api.Order, d *resource.Declaration, image string) (resu
 	switch i.Stage {
 	case api.OrderPrepare:
 		result.NeedsTurn, err = r.prepare()
+		if err == nil && result.NeedsTurn {
+			result.Check = r.check()
+		}
 	case api.OrderInstall:
 		err = r.install()
 		result.Reboot = r.dueReboot()
@@ -363,6 +366,9 @@ func (r *patchRun) install() error {
 		return err
 	}
 	if err := r.begin(); err != nil {
+		return err
+	}
+	if err := r.removeOldKernels(); err != nil {
 		return err
 	}
 	pending, before, err := r.pendingUpdates()

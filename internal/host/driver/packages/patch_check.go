@@ -17,15 +17,25 @@ import (
 
 // This file reads what package turncheck needs to know about the updates that a patch has prepared.
 
-// check adds to c whether the planned updates are downloaded, in the versions that the rollout has chosen, and
+// check returns whether the planned updates are downloaded, in the versions that the rollout has chosen, and
 // whether they fit. It downloads what is missing.
-func (r *patchRun) check(c *turncheck.Check) {
+func (r *patchRun) check() api.TurnCheck {
+	c := turncheck.Check{Accepted: r.Accepted}
+	if r.IsUnfinished() || r.plan.Rollout == "" {
+		c.Unchecked(api.RequireDownloads, "the patch first completes an interrupted run of dpkg")
+		return c.TurnCheck
+	}
 	pending, out, err := r.completeDownloads()
 	c.Downloads(err)
-	if err != nil || len(pending) == 0 {
-		return
+	if err == nil && len(pending) > 0 {
+		r.checkRoom(&c, pending, out)
 	}
-	removed := r.findNamedKernels(r.Remove.Kernels)
+	return c.TurnCheck
+}
+
+// checkRoom adds to c whether the pending updates fit. out is the output of their download.
+func (r *patchRun) checkRoom(c *turncheck.Check, pending []api.PackageUpdate, out string) {
+	removed := r.findNamedKernels()
 	usr := r.measure("/usr", removed, "usr/lib/modules/%s")
 	if kernels := r.readKernels(); len(kernels.Installed) > 0 {
 		// A new kernel takes about as much as the newest one. Any update may rebuild an initramfs beside the old file.

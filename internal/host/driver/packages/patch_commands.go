@@ -80,7 +80,7 @@ var patchers = map[string]*patcher{
 	},
 }
 
-var errRemoves = errors.New("a patch removes no package; make that change on the node, or name other packages")
+var errRemoves = errors.New("a patch removes no package for an update; make that change on the node, or name other packages")
 
 func removalError(names []string) error {
 	return fmt.Errorf("its updates would remove %s, and %w", listNames(names), errRemoves)

@@ -122,7 +122,7 @@ func (r *patchRun) plannedForRepair() ([]api.PackageUpdate, error) {
 
 // repairAdvice returns what a person can do about the packages that repairDpkg has left unfinished.
 func repairAdvice(unfinished []dpkgRecord) string {
-	// A patch never removes a package, so a person must complete an interrupted removal.
+	// A patch removes nothing but the old kernels that it was given, so a person must complete an interrupted removal.
 	if i := slices.IndexFunc(unfinished, dpkgRecord.isBeingRemoved); i >= 0 {
 		return "complete its removal with dpkg --remove --force-remove-reinstreq " + unfinished[i].name
 	}
