@@ -2,9 +2,12 @@ package explain
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 // RolloutChange describes what a rollout changes, such as "version 1 to 2".

@@ -47,7 +47,7 @@ func (m *PoolManager) RemoveRoot(name string) error {
 		err = pool.removeRoot(name)
 	}
 	if err != nil {
-		return fmt.Errorf("cannot remove the old root file system %.12s: %w", name, err)
+		return fmt.Errorf("cannot remove the old root file system %s: %w; delete it on the node", m.rootDir(name), err)
 	}
 	return nil
 }

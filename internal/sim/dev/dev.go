@@ -197,6 +197,7 @@ func (d *Dev) open(ctx context.Context) error {
 		m.hw.SecureBoot = d.cfg.SecureBoot && m.hw.Firmware == sim.UEFI
 		m.netbootDown = filepath.Join(d.cfg.Dir, netbootDownFile)
 		m.mirrorDown = filepath.Join(d.cfg.Dir, mirrorDownFile)
+		m.missingDisk = filepath.Join(d.cfg.Dir, missingDiskFile)
 		m.securityUpdates = d.cfg.SecurityUpdates
 		if d.cfg.Delays != nil {
 			m.delays = d.cfg.Delays(n)

@@ -68,6 +68,7 @@ type machine struct {
 	hasStarted      bool            // the machine has been powered on before, so its next start is a restart
 	securityUpdates bool            // see Config
 	netbootDown     string          // while a file exists at this path, the booter does not answer; empty in a Hall
+	missingDisk     string          // the path of missingDiskFile; empty in a Hall
 	mirrorDown      string          // while a file exists at this path, packages cannot be fetched; empty in a Hall
 	romTimeouts     []time.Duration // see sim.Firmware
 	progress        *progress       // nil outside a Hall

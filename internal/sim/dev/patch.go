@@ -3,7 +3,6 @@ package dev
 import (
 	"context"
 	"os"
-	"path/filepath"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -20,7 +19,7 @@ const missingDiskFile = "missing-disk"
 
 // CheckBoot implements orderjob.System.
 func (l *linkedNode) CheckBoot(_ context.Context, o api.Order, c *turncheck.Check) {
-	stage, err := os.ReadFile(filepath.Join(filepath.Dir(l.m.mirrorDown), missingDiskFile))
+	stage, err := os.ReadFile(l.m.missingDisk)
 	findings := ""
 	if err == nil && (len(stage) == 0 || string(stage) == string(o.Stage)) {
 		findings = "   [E] unreachable on boot required source: LABEL=data\n"

@@ -77,10 +77,10 @@ func (m *machine) install() {
 // An orderedSystem implements orderjob.System.
 type orderedSystem struct{ m *machine }
 
-func (s orderedSystem) RebootObstacle() string { return "" }
+func (s orderedSystem) RebootObstacle() string                                 { return "" }
 func (s orderedSystem) CheckBoot(context.Context, api.Order, *turncheck.Check) {}
-func (s orderedSystem) RemoveOldRoots(api.Order) error { return nil }
-func (s orderedSystem) Reboot() error          { return s.m.Reboot() }
+func (s orderedSystem) RemoveOldRoots(api.Order) error                         { return nil }
+func (s orderedSystem) Reboot() error                                          { return s.m.Reboot() }
 
 func (s monitoredSession) TakeTrigger() (trigger string) {
 	trigger, s.m.trigger = s.m.trigger, ""

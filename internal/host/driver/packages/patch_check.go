@@ -119,7 +119,7 @@ func (p *Driver) sizeOf(patterns ...string) (size int64) {
 	return size
 }
 
-var aptGrowth = regexp.MustCompile(`After this operation, ([\d.]+) ([kMG]?)B of additional`)
+var aptGrowth = regexp.MustCompile(`After this operation, ([\d.]+) ([kMGT]?)B of additional`)
 
 // parseAptGrowth returns the additional bytes that an installation takes according to apt's output, or 0.
 func parseAptGrowth(out string) int64 {
@@ -127,7 +127,7 @@ func parseAptGrowth(out string) int64 {
 	if match == nil {
 		return 0
 	}
-	exponent := strings.NewReplacer("k", "e3", "M", "e6", "G", "e9").Replace(match[2])
+	exponent := strings.NewReplacer("k", "e3", "M", "e6", "G", "e9", "T", "e12").Replace(match[2])
 	size, _ := strconv.ParseFloat(match[1]+exponent, 64)
 	return int64(size)
 }

@@ -1,0 +1,85 @@
+package packages
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/turncheck"
+	"muster.internal/internal/host/hosttest"
+)
+
+func (h *patchHost) inRoot(script string) { hosttest.Sh(h.T, "cd "+h.packages.root+" && "+script) }
+
+func TestNextKernelNeedsACompleteInitramfs(t *testing.T) {
+	t.Parallel()
+	h := newPatchHost(t, &Driver{name: "apt", root: t.TempDir()})
+	newer := "9" + runningKernel()
+	file := "boot/initrd.img-" + newer
+	h.inRoot("mkdir -p boot/grub usr/bin && touch boot/vmlinuz-" + newer + " boot/initrd.img-" + runningKernel() + " && ls boot >boot/grub/grub.cfg")
+	for _, step := range []struct{ script, want string }{
+		{"true", "kernel: not met: /" + file + " is missing; free some space in /boot, and run update-initramfs -c -k " + newer},
+		{"seq 1000 | gzip | head -c 100 >" + file, "kernel: unchecked: /" + file + " was not read: lsinitramfs is not installed"},
+		{`printf '#!/bin/sh\ngzip -t "$1"\n' >usr/bin/lsinitramfs && chmod +x usr/bin/lsinitramfs`, "kernel: not met: it may not boot with /" + file},
+		{"seq 1000 | gzip >" + file, ""},
+		{"mkdir -p run/systemd && touch run/systemd/container", "kernel: unchecked: it boots no kernel from /boot"},
+	} {
+		h.inRoot(step.script)
+		var c turncheck.Check
+		h.packages.CheckKernel(&c)
+		got := strings.Join(display.RequirementNotes(c.Requirements), "\n")
+		if !strings.HasPrefix(got, step.want) || step.want == "" && got != "" {
+			t.Errorf("after %s: got %q, want %q", step.script, got, step.want)
+		}
+	}
+}
+
+func TestAptPatchRemovesOnlyNamedOldKernels(t *testing.T) {
+	t.Parallel()
+	const (
+		named, manual, held, needed, unnamed = "linux-image-0.1.0", "linux-image-0.2.0", "linux-image-0.3.0", "linux-image-0.4.0", "linux-image-0.5.0"
+		newer, newest                        = "linux-image-99.1.0", "linux-image-99.2.0"
+		headers                              = "linux-headers-0.1.0"
+	)
+	kernels := []string{named, manual, held, needed, unnamed, newer, newest}
+	controls := []string{deb("lib", "1"), deb("orphan", "1"), deb("driver", "1", "Depends: "+needed), deb(headers, "1", "Depends: "+named)}
+	for _, name := range kernels {
+		controls = append(controls, deb(name, "1", "#!/bin/sh", "mkdir -p $DPKG_ROOT/boot; touch $DPKG_ROOT/boot/vmlinuz-"+strings.TrimPrefix(name, "linux-image-")))
+	}
+	h := newAptPatchHost(t, controls...)
+	h.inRoot("export APT_CONFIG=$PWD/apt.conf; apt-mark auto orphan driver 'linux-*' && apt-mark manual " + manual + " && apt-mark hold " + held)
+	if got, want := new(OldKernels).Packages(h.packages), []string{headers, named, unnamed}; !slices.Equal(got, want) {
+		t.Errorf("got the old kernels %q, want %q", got, want)
+	}
+
+	h.offer(deb("lib", "2"))
+	h.instruction.Remove.Kernels = []string{headers, named, manual, held, needed, newer, newest, "orphan"}
+	const others = "linux-image-0.2.0=1 linux-image-0.3.0=1 linux-image-0.4.0=1 linux-image-0.5.0=1 linux-image-99.1.0=1 linux-image-99.2.0=1 orphan=1"
+	h.succeed(api.OrderPrepare)
+	h.expectPackages("driver=1 lib=1 linux-headers-0.1.0=1 linux-image-0.1.0=1 " + others)
+	h.succeed(api.OrderInstall)
+	h.expectPackages("driver=1 lib=2 " + others)
+}
+
+func TestAptCheckFindsWhatWouldFailAfterTheDrain(t *testing.T) {
+	t.Parallel()
+	h := newAptPatchHost(t, deb("lib", "1"))
+	expect := func(unmet ...string) {
+		t.Helper()
+		if got := h.succeed(api.OrderPrepare).Check; !slices.Equal(got.Unmet, unmet) {
+			t.Errorf("got %+v, want the faults %q", got, unmet)
+		}
+	}
+	h.offer(deb("lib", "3"))
+	expect()
+	h.instruction.Versions = map[string]string{"lib": "2"} // another node has chosen it before the mirror moved on
+	expect("downloads")
+
+	h.instruction = api.Order{Rollout: "second"}
+	h.offer(deb("lib", "4", "Installed-Size: 900000000000")) // in KiB
+	expect("room:/usr")
+	h.instruction.Accepted = []string{"room:/usr"}
+	expect()
+}
