@@ -297,3 +297,26 @@ func CurrentNode(t testing.TB, s *Fixture, uuid string) api.Node {
 func (b Machine) RegisterRequest() api.RegisterRequest {
 	return api.RegisterRequest{ServerUUID: b.UUID, Hostname: "node-1", Sysinfo: b.Sysinfo()}
 }
+
+// GiveOrder drains a node and gives it an order of a stage that needs that, as a rollout would.
+func GiveOrder(t testing.TB, s *Fixture, node string, stage api.OrderStage) {
+	t.Helper()
+	MustSucceed(t, s.Write(t.Context(), "beginning a turn", StartTime, api.SystemCaller, func(tx *store.Tx) error {
+		m, err := tx.LoadMachineByNode(node)
+		if err != nil {
+			return err
+		}
+		before := m.Node.Policy
+		if err := tx.ApplyNodeEvent(m, lifecycle.Quiesce, lifecycle.Facts{}); err != nil {
+			return err
+		}
+		return tx.GiveOrder(node, api.Order{ID: "order", Stage: stage}, before)
+	}))
+}
+
+// AskPermission has a node's agent ask for the permission for the order from GiveOrder, and returns the answer.
+func AskPermission(t testing.TB, s *Fixture, node, bootID string) (isGranted bool) {
+	t.Helper()
+	r := api.PermissionRequest{Order: "order", BootID: bootID, CurrentGeneration: api.MaxGeneration}
+	return Must[api.Permission](t)(s.At(StartTime, api.Caller{NodeID: node}).LinkPermission(t.Context(), r)).Granted
+}

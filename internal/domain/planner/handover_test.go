@@ -181,6 +181,7 @@ func TestFirstNodeOfARebootIsAskedAlone(t *testing.T) {
 	u := newUpgrade(t, 3, eachNode+stopsOnDrain+`,"health":{"ok_to_stop":["ok"]}`)
 	u.refuseAll(resource.TaskOKToStop, "degraded")
 	clear(u.hosts["n2"].refuses)
+	u.skipPreparation()
 	u.plan()
 	if u.on("app", "n1").StopCheck == nil || u.on("app", "n2").StopCheck != nil {
 		t.Errorf("n1 is not asked alone:\n%s", u.lastReport())

@@ -2,16 +2,14 @@ package planner_test
 
 import (
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/lifecycle"
-	"muster.internal/internal/domain/planner"
 )
 
-// A patching is a fleet with a patch rollout. It stands in for the store, which queues the instructions.
+// A patching is a fleet with a patch rollout.
 type patching struct{ upgrade }
 
 func newPatching(t *testing.T, nodes int, fields string) patching {
@@ -24,28 +22,7 @@ func newPatching(t *testing.T, nodes int, fields string) patching {
 	return patching{u}
 }
 
-func (p patching) settle(d time.Duration) {
-	for range 8 {
-		p.advance(d / 8)
-		for _, entry := range p.rollout().Nodes {
-			n, stage := p.node(entry.ID), entry.Patch.Stage
-			if id := p.rollout().Instruction(entry).ID; stage == "" {
-				n.Boot.Patch = planner.PatchCommand{}
-			} else if n.Boot.Patch.ID != id {
-				n.Boot.Patch = planner.PatchCommand{ID: id}
-			}
-			if entry.Step == api.RebootRebooting && n.Boot.Completed == entry.Reboots {
-				n.Boot.Queued, n.Boot.Delivered = true, true
-			}
-			if n.Policy = api.PolicyInService; stage == api.OrderInstall || n.Boot.Queued {
-				n.Policy = api.PolicyQuiesce
-			}
-			n.Boot.Patch.Delivered = stage != "" && (stage != api.OrderInstall || n.State == api.NodeQuiesced)
-		}
-	}
-}
-
-// answer gives the result to the instructions of some nodes.
+// answer gives the result to the orders of some nodes.
 func (p patching) answer(stage api.OrderStage, result api.OrderResult, nodes ...string) {
 	p.t.Helper()
 	if result.Sources == "" {
@@ -53,23 +30,11 @@ func (p patching) answer(stage api.OrderStage, result api.OrderResult, nodes ...
 	}
 	for _, entry := range p.rollout().Nodes {
 		if slices.Contains(nodes, entry.ID) {
-			if entry.Patch.Stage != stage || !p.node(entry.ID).Boot.Patch.Delivered {
-				p.t.Fatalf("%s has not received the instruction to %s: %+v", entry.ID, stage, entry)
+			if o := p.node(entry.ID).Boot.Order; o.Stage != stage || o.Begun != stage.Disrupts() {
+				p.t.Fatalf("%s is not carrying out the order to %s: %+v", entry.ID, stage, entry)
 			}
-			p.node(entry.ID).Boot.Patch.Result = &result
+			p.node(entry.ID).Boot.Order.Result = &result
 		}
-	}
-}
-
-func (p patching) expect(state api.RolloutState, steps string) {
-	p.t.Helper()
-	p.settle(2 * time.Minute)
-	var got []string
-	for _, entry := range p.rollout().Nodes {
-		got = append(got, string(entry.Step))
-	}
-	if r := p.rollout(); r.State != state || strings.Join(got, " ") != steps {
-		p.t.Fatalf("rollout is %s (%s) with %v, want %s with [%s]:\n%s", r.State, r.Reason, got, state, steps, p.lastReport())
 	}
 }
 

@@ -32,6 +32,7 @@ func (rr *rebootRollout) adoptOrder(entry *api.RolloutNode) {
 		o := n.input.Boot.Order
 		entry.Order = api.NodeOrder{ID: o.ID, Stage: o.Stage}
 		entry.Prepared, rr.rolloutsChanged = o.Stage != api.OrderPrepare, true
+		rr.reportDone(subject{node: entry.ID}, rebootStepChanged, entry.Title, entry.Step, describeRollout(rr.rollout), "")
 	}
 }
 

@@ -184,6 +184,7 @@ func TestHaltForLossesWithdrawsTheTurnsOfTheSamePlan(t *testing.T) {
 	u := newUpgrade(t, 2, eachNode)
 	u.target.Rollouts[len(u.target.Rollouts)-1].Forced = true // there is no canary
 	u.node("n2").Boot.Services.Losses = []string{"vm:foreign"}
+	u.skipPreparation()
 	u.plan()
 	if r := u.rollout(); r.State != api.RolloutHalted || r.Nodes[0].Step != api.RebootPending {
 		t.Errorf("rollout is %s with %+v", r.State, r.Nodes)

@@ -18,7 +18,7 @@ var (
 )
 
 // An upgrade is a fleet with a rollout from oldImage to newImage. It stands in for the
-// store, which queues and cancels the drained reboots.
+// store, which gives and withdraws the orders, and for the agents.
 type upgrade struct{ *fleet }
 
 func newUpgrade(t *testing.T, nodes int, fields string) upgrade {
@@ -38,16 +38,44 @@ func (u upgrade) rollout() api.Rollout { return u.target.Rollouts[len(u.target.R
 // settle plans and deploys for d, without completing any reboot.
 func (u upgrade) settle(d time.Duration) {
 	u.t.Helper()
-	for range 8 {
-		u.advance(d / 8)
+	for range 12 {
+		u.advance(d / 12)
 		for _, entry := range u.rollout().Nodes {
-			switch n := u.node(entry.ID); {
-			case entry.Step == api.RebootDraining:
-				n.Policy, n.Boot.Queued, n.Boot.Delivered = api.PolicyQuiesce, true, n.State == api.NodeQuiesced && len(n.Claims) == 0
-			case n.Boot.Queued && !n.Boot.Delivered:
-				n.Policy, n.Boot.Queued = api.PolicyInService, false
-			}
+			u.syncOrder(entry)
 		}
+	}
+}
+
+// syncOrder gives a node the order that its entry wants. The agent gets the permission as soon as it is
+// drained and waits for nothing, and prepares a reboot at once.
+func (u upgrade) syncOrder(entry api.RolloutNode) {
+	n, want := u.node(entry.ID), entry.Order
+	o := &n.Boot.Order
+	hasRebooted := want.Stage == api.OrderReboot && n.Boot.Completed > entry.Reboots
+	if want.Stage == "" || hasRebooted {
+		want = api.NodeOrder{}
+	}
+	isUnstoppable := o.Begun && o.Result == nil
+	if o.ID != want.ID && !isUnstoppable {
+		if want.Stage.Disrupts() {
+			n.Policy = api.PolicyQuiesce
+		} else if o.Stage.Disrupts() {
+			n.Policy = api.PolicyInService
+		}
+		*o = planner.Order{ID: want.ID, Stage: want.Stage}
+	}
+	isDrained := n.State == api.NodeQuiesced && len(n.Claims) == 0
+	isFree := o.WaitsFor == "" && o.Result == nil
+	o.Begun = o.Begun || o.Stage.Disrupts() && isDrained && isFree
+	if o.Stage == api.OrderPrepare && !u.rollout().Patches(entry) {
+		o.Result = &api.OrderResult{NeedsTurn: true}
+	}
+}
+
+// skipPreparation marks all nodes as prepared, so that the next plan can begin their turns.
+func (u upgrade) skipPreparation() {
+	for i := range u.rollout().Nodes {
+		u.rollout().Nodes[i].Prepared = true
 	}
 }
 
@@ -180,23 +208,63 @@ func TestRebootResumeAndUndo(t *testing.T) {
 }
 
 func TestResumeDoesNotRepeatALateReboot(t *testing.T) {
-	for _, resumesFirst := range []bool{false, true} {
-		u := newUpgrade(t, 1, eachNode)
-		r := &u.target.Rollouts[len(u.target.Rollouts)-1]
-		r.Image, r.Nodes[0].Image = api.ImageRef{}, api.ImageRef{}
-		u.expect(api.RolloutProgressing, "rebooting")
-		u.settle(30 * time.Minute)
-		u.expect(api.RolloutHalted, "failed")
-		if resumesFirst {
-			u.raise(lifecycle.ResumeRollout)
+	for _, newRollout := range []func(*testing.T, int, string) upgrade{newReboot, newUpgrade} {
+		for _, resumesFirst := range []bool{false, true} {
+			u := newRollout(t, 1, eachNode)
 			u.expect(api.RolloutProgressing, "rebooting")
-			u.boot("n1", oldImage)
-		} else {
-			u.boot("n1", oldImage)
-			u.raise(lifecycle.ResumeRollout)
+			u.settle(30 * time.Minute)
+			u.expect(api.RolloutHalted, "failed")
+			if resumesFirst {
+				u.raise(lifecycle.ResumeRollout)
+				u.expect(api.RolloutProgressing, "rebooting")
+				u.boot("n1", newImage)
+			} else {
+				u.boot("n1", newImage)
+				u.raise(lifecycle.ResumeRollout)
+			}
+			u.expect(api.RolloutCompleted, "done")
 		}
-		u.expect(api.RolloutCompleted, "done")
 	}
+}
+
+func TestWaitingRebootEndsWithItsDeadline(t *testing.T) {
+	u := newUpgrade(t, 1, eachNode)
+	u.node("n1").Claims = []string{"kubernetes"}
+	u.settle(15 * time.Minute) // the drain does not count
+	u.node("n1").Claims, u.node("n1").Boot.Order.WaitsFor = nil, "fwupd"
+	u.settle(15 * time.Minute)
+	u.expect(api.RolloutProgressing, "draining")
+	u.expectReport("node n1 cannot go on with rebooting: it waits for fwupd")
+
+	u.settle(5 * time.Minute)
+	u.expect(api.RolloutHalted, "failed")
+	u.expectReport("because it waited for fwupd; its order is withdrawn")
+	if n := u.node("n1"); n.Boot.Order.ID != "" || n.Policy != api.PolicyInService {
+		t.Errorf("the node has the order %+v and the policy %s, want none and in_service", n.Boot.Order, n.Policy)
+	}
+}
+
+func TestFailedRebootCommandHaltsAtOnce(t *testing.T) {
+	u := newReboot(t, 1, eachNode)
+	u.expect(api.RolloutProgressing, "rebooting")
+	u.node("n1").Boot.Order.Result = &api.OrderResult{Error: "its reboot command failed: masked"}
+	u.expect(api.RolloutHalted, "failed")
+	u.expectReport("node n1 failed: its reboot command failed: masked")
+	u.raise(lifecycle.ResumeRollout)
+	u.expect(api.RolloutProgressing, "rebooting")
+}
+
+func TestRolloutOfAnEarlierVersionAdoptsItsReboot(t *testing.T) {
+	u := newUpgrade(t, 1, eachNode)
+	u.expect(api.RolloutProgressing, "rebooting")
+	entry := &u.target.Rollouts[len(u.target.Rollouts)-1].Nodes[0]
+	entry.Order, entry.Prepared, u.node("n1").Boot.Order.ID = api.NodeOrder{}, false, "reboot_drained"
+	u.expect(api.RolloutProgressing, "rebooting")
+	if got := u.rollout().Nodes[0].Order.ID; got != "reboot_drained" {
+		t.Errorf("the node's order is %q, want the stored one", got)
+	}
+	u.boot("n1", newImage)
+	u.expect(api.RolloutCompleted, "done")
 }
 
 func TestRebootDefersDisconnectedNode(t *testing.T) {
@@ -436,7 +504,7 @@ func TestRebootingNodeKeepsTheBudgetWhenItsRemovalIsRequested(t *testing.T) {
 	n1.Boot.RestartedAt = u.now // an operator restarts it before it is drained
 	u.expect(api.RolloutProgressing, "rebooting pending")
 
-	n1.Policy, n1.Boot.Delivered = api.PolicyGracefulRemove, true
+	n1.Policy, n1.Boot.Order = api.PolicyGracefulRemove, planner.Order{ID: "begun", Stage: api.OrderReboot, Begun: true}
 	u.node("n2").Policy = api.PolicyQuiesce
 	u.plan()
 	u.wantReport("node n2 is not drained yet: the disruption budget allows 1 unavailable node, and is in use by n1")

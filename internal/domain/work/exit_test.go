@@ -23,3 +23,12 @@ func TestRolloutExitAdvisesUndoOnlyWhereItHelps(t *testing.T) {
 		}
 	}
 }
+
+func TestNoRestartIsAdvisedForARunningNode(t *testing.T) {
+	c := api.NodeCommand{Kind: api.CommandRebootDrained, Unstoppable: true}
+	for mayBeDown, want := range map[bool]string{false: "machine explain web1", true: "machine power cycle web1 --now"} {
+		if got := CommandExit(c, "web1", mayBeDown, true).Command; got != want {
+			t.Errorf("mayBeDown=%v: the advice is %q, want %q", mayBeDown, got, want)
+		}
+	}
+}

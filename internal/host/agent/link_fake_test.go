@@ -57,7 +57,7 @@ type fakeLink struct {
 	log     []string
 	calls   []time.Duration // times at which Next was called
 
-	installsUntil time.Duration // when another program's package manager ends
+	rebootErr error // returned by Reboot
 
 	unrecovered   []resource.Line                 // returned by Recover
 	credentialErr error                           // returned by CheckCredential
@@ -146,7 +146,7 @@ func (l *fakeLink) MarkProven() error { l.proven++; return nil }
 
 func (l *fakeLink) Reboot() error {
 	l.logEvent("reboot")
-	return nil
+	return l.rebootErr
 }
 
 func (l *fakeLink) DeleteIdentity() error {
@@ -219,12 +219,11 @@ func (l *fakeLink) Next(p api.LinkPoll) (api.LinkResponse, error) {
 	if p.Probed {
 		l.logEvent("probed")
 	}
+	if p.RebootError != "" {
+		l.logEvent("%s", p.RebootError)
+	}
 	l.calls = append(l.calls, l.now.Up)
 	return l.plane(l, "next", p.CurrentGeneration)
-}
-
-func installingFor(d time.Duration) func(*fakeLink) {
-	return func(l *fakeLink) { l.installsUntil = l.now.Up + d }
 }
 
 // resending returns a control plane that answers every poll with a command.

@@ -3,6 +3,7 @@ package orderjob
 import (
 	"context"
 	"errors"
+	"reflect"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -18,6 +19,8 @@ import (
 // A bubbleClock runs in the time of the test's synctest bubble.
 type bubbleClock struct{}
 
+func (bubbleClock) Moment() agent.Moment { return agent.Moment{Boot: "boot"} }
+
 func (bubbleClock) Sleep(ctx context.Context, d time.Duration) error { return ctxtime.Sleep(ctx, d) }
 
 func (bubbleClock) Go(ctx context.Context, run func(context.Context)) (stop func()) {
@@ -25,58 +28,177 @@ func (bubbleClock) Go(ctx context.Context, run func(context.Context)) (stop func
 	return nil // a Runner never stops its goroutine
 }
 
-type planeFunc func(api.OrderResult) error
+// A bench is the machine and the control plane of a Runner.
+type bench struct {
+	*Runner
+	obstacle, rebootErr string
+	isDown, denies      bool // the control plane does not answer, or refuses the permission
+	events              []string
+}
 
-func (f planeFunc) LinkPatch(_ context.Context, r api.OrderResult) error { return f(r) }
+func newBench(t *testing.T, patch func(*bench) api.OrderResult) *bench {
+	b := new(bench)
+	b.Runner = NewRunner(t.Context(), Config{
+		Clock: bubbleClock{}, System: b, RequestApply: func() {}, Wake: func() {}, Log: func(string) {},
+		Patch: func(api.Order, *resource.Declaration) api.OrderResult { return patch(b) },
+	})
+	return b
+}
 
-func TestRunner(t *testing.T) {
+func (b *bench) RebootObstacle() string { return b.obstacle }
+
+func (b *bench) Reboot() error {
+	b.events = append(b.events, "reboot")
+	if b.rebootErr != "" {
+		return errors.New(b.rebootErr)
+	}
+	return nil
+}
+
+func (b *bench) LinkPermission(context.Context, api.PermissionRequest) (api.Permission, error) {
+	if b.isDown {
+		return api.Permission{}, errors.New("down")
+	}
+	b.events = append(b.events, "ask")
+	return api.Permission{Granted: !b.denies}, nil
+}
+
+func (b *bench) LinkPatch(context.Context, api.PatchVersions) error {
+	if b.isDown {
+		return errors.New("down")
+	}
+	b.events = append(b.events, "versions")
+	return nil
+}
+
+// poll answers a poll with the given orders, and lets the runner work for a minute.
+func (b *bench) poll(orders ...api.Order) {
+	b.Follow(api.LinkPoll{Orders: b.Reports()}, api.LinkResponse{Orders: &orders}, b)
+	time.Sleep(time.Minute + time.Millisecond)
+	synctest.Wait()
+}
+
+// expect checks what the runner has done so far, and what it reports.
+func (b *bench) expect(t *testing.T, events string, reports ...api.OrderReport) {
+	t.Helper()
+	if got := strings.Join(b.events, " "); got != events {
+		t.Errorf("the runner did %q, want %q", got, events)
+	}
+	if got := b.Reports(); !reflect.DeepEqual(got, reports) {
+		t.Errorf("the runner reports %+v, want %+v", got, reports)
+	}
+}
+
+var (
+	prepare = api.Order{ID: "p", Stage: api.OrderPrepare, Patches: true}
+	install = api.Order{ID: "i", Stage: api.OrderInstall, Patches: true}
+	reboot  = api.Order{ID: "r", Stage: api.OrderReboot}
+)
+
+func finished(o api.Order, result api.OrderResult) api.OrderReport {
+	return api.OrderReport{ID: o.ID, Phase: api.OrderFinished, Result: &result}
+}
+
+func TestResultFollowsItsVersionsAndIsRepeatedUntilTaken(t *testing.T) {
 	testbed.Synctest(t, func(t *testing.T) {
-		runs, results := make(chan api.Order, 10), make(chan api.OrderResult, 10)
-		r := NewRunner(t.Context(), bubbleClock{}, func(i api.Order, _ *resource.Declaration) api.OrderResult {
-			runs <- i
-			return api.OrderResult{}
-		}, func() {}, func(string) {})
-		down := planeFunc(func(api.OrderResult) error { return errors.New("down") })
-		up := planeFunc(func(r api.OrderResult) error { results <- r; return nil })
+		b := newBench(t, func(b *bench) api.OrderResult {
+			b.events = append(b.events, "download")
+			return api.OrderResult{Updates: 1, Versions: map[string]string{"lib": "2"}}
+		})
+		b.isDown = true
+		b.poll(prepare)
+		b.poll(prepare)
+		b.expect(t, "download", api.OrderReport{ID: "p", Phase: api.OrderAccepted})
+		b.isDown = false
+		b.poll(prepare)
+		b.Follow(api.LinkPoll{}, api.LinkResponse{Orders: &[]api.Order{}}, b) // this poll was sent before the result
+		b.expect(t, "download versions", finished(prepare, api.OrderResult{Updates: 1}))
+		b.poll()
+		b.expect(t, "download versions")
+	})
+}
 
-		install := api.LinkResponse{Patch: &api.Order{ID: "r/1", Stage: api.OrderInstall}}
-		r.Start(install, down)
-		time.Sleep(time.Minute)
-		r.Start(install, down)
-		if synctest.Wait(); len(runs) != 1 || r.Patching() != "r/1" {
-			t.Fatalf("%d runs, working on %q", len(runs), r.Patching())
-		}
-		r.Start(api.LinkResponse{}, up)
-		if got := <-results; got.ID != "r/1" || got.Error != "" {
-			t.Errorf("%+v", got)
-		}
-
-		synctest.Wait()
-		r.Start(api.LinkResponse{Patch: &api.Order{ID: "r/2", Stage: api.OrderInstall, Versions: map[string]string{"-oDPkg::Pre-Invoke::=sh": "1"}}}, up)
-		if got := <-results; !strings.Contains(got.Error, "refused") || len(runs) != 1 {
-			t.Errorf("an option in place of a package: %+v", got)
+func TestOptionInPlaceOfAPackageIsRefused(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		b, o := newBench(t, nil), install
+		o.Versions = map[string]string{"-oDPkg::Pre-Invoke::=sh": "1"}
+		b.poll(o)
+		if got := b.Reports()[0].Result.Error; !strings.Contains(got, "refused") {
+			t.Errorf("the error is %q, want a refusal", got)
 		}
 	})
 }
 
+func TestRebootAsksOnceNothingIsInTheWay(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		b := newBench(t, nil)
+		b.obstacle, b.rebootErr = "fwupd", "masked"
+		stopping := resource.Line{Ref: "service:db.service", InProgress: true, JobSince: new(time.Now())}
+		b.BeginApply(new(resource.Declaration), "declaration")(resource.Report{Lines: []resource.Line{stopping}}, nil)
+		b.poll(reboot)
+		b.expect(t, "", api.OrderReport{ID: "r", Phase: api.OrderAccepted, WaitsFor: "service:db.service to stop"})
+		b.BeginApply(new(resource.Declaration), agent.TriggerJob)(resource.Report{}, nil)
+		b.poll(reboot)
+		b.expect(t, "", api.OrderReport{ID: "r", Phase: api.OrderAccepted, WaitsFor: "fwupd"})
+		b.obstacle = ""
+		b.poll(reboot)
+		b.expect(t, "ask reboot", finished(reboot, api.OrderResult{Error: "its reboot command failed: masked"}))
+	})
+}
+
+func TestDeniedOrderWaitsUntilItIsListedAgain(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		b := newBench(t, nil)
+		b.denies = true
+		b.poll(reboot)
+		b.expect(t, "ask")
+		b.denies = false
+		b.poll(reboot)
+		b.poll(reboot)
+		b.expect(t, "ask ask reboot", api.OrderReport{ID: "r", Phase: api.OrderBegun})
+	})
+}
+
+func TestOnlyAnOrderWithoutPermissionIsInterrupted(t *testing.T) {
+	for _, isPermitted := range []bool{false, true} {
+		testbed.Synctest(t, func(t *testing.T) {
+			var abandoned context.Context
+			b := newBench(t, func(b *bench) api.OrderResult {
+				abandoned = b.Abandoned()
+				if isPermitted {
+					b.Permit()
+				}
+				<-t.Context().Done()
+				return api.OrderResult{}
+			})
+			b.poll(install)
+			b.Follow(api.LinkPoll{}, api.LinkResponse{}, b) // a failed poll withdraws nothing
+			if abandoned.Err() != nil {
+				t.Error("a response without a list of orders has interrupted the order")
+			}
+			b.poll()
+			if isInterrupted := abandoned.Err() != nil; isInterrupted == isPermitted {
+				t.Errorf("permitted: %v, but interrupted: %v", isPermitted, isInterrupted)
+			}
+		})
+	}
+}
+
 func TestInstallationAndAppliesTakeTurns(t *testing.T) {
 	testbed.Synctest(t, func(t *testing.T) {
-		results := make(chan api.OrderResult, 1)
-		plane := planeFunc(func(r api.OrderResult) error { results <- r; return nil })
 		began, mayEnd := make(chan bool, 1), make(chan bool)
-		var r *Runner
-		r = NewRunner(t.Context(), bubbleClock{}, func(api.Order, *resource.Declaration) api.OrderResult {
+		b := newBench(t, func(b *bench) api.OrderResult {
 			began <- true
 			<-mayEnd
-			report, err := r.AwaitApply()
+			report, err := b.AwaitApply()
 			if err != nil {
 				return api.OrderResult{Error: err.Error()}
 			}
 			return api.OrderResult{Updates: len(report.Lines)}
-		}, func() {}, func(string) {})
+		})
 		turn := func(trigger string, lines ...resource.Line) (isHeld bool) {
 			d := new(resource.Declaration)
-			r.BeginApply(d, trigger)(resource.Report{Lines: lines}, nil)
+			b.BeginApply(d, trigger)(resource.Report{Lines: lines}, nil)
 			synctest.Wait()
 			return d.IsPatching
 		}
@@ -85,8 +207,7 @@ func TestInstallationAndAppliesTakeTurns(t *testing.T) {
 		}
 
 		turn("declaration", job("package:a"), job("file:/stuck"))
-		r.Start(api.LinkResponse{Patch: &api.Order{ID: "r/1", Stage: api.OrderInstall}}, plane)
-		if synctest.Wait(); len(began) > 0 {
+		if b.poll(install); len(began) > 0 {
 			t.Fatal("the installation began beside a package's job, want it to wait")
 		}
 		if isHeld := turn(agent.TriggerJob, job("file:/stuck")); !isHeld || len(began) == 0 {
@@ -97,38 +218,10 @@ func TestInstallationAndAppliesTakeTurns(t *testing.T) {
 		synctest.Wait()
 		turn(agent.TriggerJob, job("file:/stuck"))
 		turn(agent.TriggerPatch, job("file:/stuck"), job("service:a.service"))
-		if len(results) > 0 {
-			t.Fatal("the result was sent before the apply had finished")
+		if b.Reports()[0].Result != nil {
+			t.Fatal("there was a result before the apply had finished")
 		}
 		turn(agent.TriggerJob, job("file:/stuck"), resource.Line{Ref: "service:a.service", Outcome: resource.OutcomeFailed})
-		if got := <-results; got.Error != "" || got.Updates != 2 {
-			t.Errorf("the result is %+v, want the two lines of the last turn", got)
-		}
+		b.expect(t, "", finished(install, api.OrderResult{Updates: 2})) // the two lines of the last turn
 	})
-}
-
-func TestOnlyADownloadGivesWayToAnotherRollout(t *testing.T) {
-	for _, c := range []struct {
-		stage    api.OrderStage
-		next     string
-		givesWay bool
-	}{{api.OrderPrepare, "second", true}, {api.OrderPrepare, "first", false}, {api.OrderInstall, "second", false}} {
-		testbed.Synctest(t, func(t *testing.T) {
-			plane := planeFunc(func(api.OrderResult) error { return nil })
-			contexts := make(chan context.Context, 2)
-			var r *Runner
-			r = NewRunner(t.Context(), bubbleClock{}, func(api.Order, *resource.Declaration) api.OrderResult {
-				contexts <- r.Abandoned()
-				<-t.Context().Done()
-				return api.OrderResult{}
-			}, func() {}, func(string) {})
-
-			r.Start(api.LinkResponse{Patch: &api.Order{ID: "1", Rollout: "first", Stage: c.stage}}, plane)
-			abandoned := <-contexts
-			r.Start(api.LinkResponse{Patch: &api.Order{ID: "2", Rollout: c.next, Stage: api.OrderPrepare}}, plane)
-			if gaveWay := abandoned.Err() != nil; gaveWay != c.givesWay {
-				t.Errorf("%+v: it gave way: %v", c, gaveWay)
-			}
-		})
-	}
 }

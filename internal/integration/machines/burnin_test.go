@@ -211,11 +211,9 @@ func TestCutShortIsNotAPass(t *testing.T) {
 				MustSucceed(t, ErrorOf(m.admin().TransitionRegistration(ctx, m.machine.UUID, lifecycle.Disable)))
 			}, api.BurnInCanceled, "disabled"},
 			{drained, func(m *subject) {
-				MustSucceed(t, s.Write(ctx, "test", m.now, Ada, func(tx *store.Tx) error {
-					return tx.QueueCommand(m.node, api.CommandRebootDrained, api.PolicyQuiesce)
-				}))
+				GiveOrder(t, s, m.node, api.OrderReboot)
 				m.want(api.BurnInRunning, "")
-				MustSucceed(t, s.Delivery.MarkCommandsDelivered(ctx, m.now, api.Caller{NodeID: m.node}, "b1", api.CommandKinds))
+				AskPermission(t, s, m.node, "b1")
 				WantErrorText(t, ErrorOf(m.admin().StartBurnIn(ctx, m.machine.UUID, api.BurnInRequest{})), "restart the machine")
 			}, api.BurnInCanceled, "restart the machine"},
 			{drained, func(m *subject) {

@@ -13,21 +13,12 @@ import (
 )
 
 func TestRequestsDuringATurnAreAudited(t *testing.T) {
-	for _, kind := range []api.CommandKind{api.CommandRebootDrained, api.CommandPatchDrained} {
+	for _, stage := range []api.OrderStage{api.OrderReboot, api.OrderInstall} {
 		for _, e := range []api.Event{lifecycle.Quiesce, lifecycle.NoProvision, lifecycle.Resume} {
-			t.Run(string(kind)+" "+string(e), func(t *testing.T) {
+			t.Run(string(stage)+" "+string(e), func(t *testing.T) {
 				s := NewFixture(t, SQLiteURL(t))
 				ctx, node := t.Context(), TwoNodes(t, s)[0]
-				MustSucceed(t, s.Core.Write(ctx, "beginning a turn", StartTime, api.SystemCaller, func(tx *store.Tx) error {
-					m, err := tx.LoadMachineByNode(node)
-					if err != nil {
-						return err
-					}
-					if err := tx.ApplyNodeEvent(m, lifecycle.Quiesce, lifecycle.Facts{}); err != nil {
-						return err
-					}
-					return tx.QueueCommand(node, kind, api.PolicyInService)
-				}))
+				GiveOrder(t, s, node, stage)
 				MustSucceed(t, ErrorOf(s.At(StartTime, Ada).TransitionNode(api.WithReason(ctx, "replace-a-fan"), node, e)))
 				entries := Must[api.Page[api.AuditEntry]](t)(s.At(StartTime, Ada).Audit(ctx, api.AuditFilter{})).Items
 				slices.SortFunc(entries, func(a, b api.AuditEntry) int { return cmp.Compare(b.Seq, a.Seq) })

@@ -82,11 +82,12 @@ func (w *workbench) ask(kind work.Kind) error {
 
 // give makes a kind of work the machine's current work. For a rollout, it stands in for the planner.
 func (w *workbench) give(kind work.Kind) error {
-	command, isTurn := map[work.Kind]api.CommandKind{work.Patch: api.CommandPatchDrained, work.Reboot: api.CommandRebootDrained}[kind]
+	stage, isTurn := map[work.Kind]api.OrderStage{work.Patch: api.OrderInstall, work.Reboot: api.OrderReboot}[kind]
 	if !isTurn {
 		return w.ask(kind)
 	}
-	return w.Fixture.Write(w.ctx, "beginning a turn", w.Now, Ada, func(t *store.Tx) error { return t.QueueCommand(w.node, command, api.PolicyQuiesce) })
+	GiveOrder(w.T, w.Fixture, w.node, stage)
+	return nil
 }
 
 // find returns the machine's current work of a kind.

@@ -227,22 +227,22 @@ func TestReboot(t *testing.T) {
 				Must[api.Node](t)(s.At(StartTime, Ada).TransitionNode(ctx, node, map[api.NodePolicy]api.Event{api.PolicyNoProvision: lifecycle.NoProvision, api.PolicyQuiesce: lifecycle.Quiesce}[before]))
 			}
 			InsertPlacement(t, s, node, "p-"+string(before), "service", "placed")
-			Must[api.NodeCommand](t)(s.Delivery.EnqueueCommand(ctx, StartTime, Ada, node, api.CommandRebootDrained))
-			deliver("b2")
-			if got := PendingCommands(t, s, node); got != "" || policy() != api.PolicyQuiesce {
-				t.Errorf("%s: pending commands %q while a placement runs, policy %s", before, got, policy())
+			GiveOrder(t, s, node, api.OrderReboot)
+			if AskPermission(t, s, node, "b2") {
+				t.Errorf("%s: the reboot was permitted while a placement runs", before)
 			}
 			back("b3", false)
 			ExecSQL(t, s, "UPDATE placements SET state = 'removed' WHERE node_id = '"+node+"'")
 			s.MustExpire(t, StartTime.Add(time.Minute))
-			if got := PendingCommands(t, s, node); got != "reboot_drained" {
-				t.Errorf("%s: pending commands %q once quiesced", before, got)
+			for _, boot := range []string{"b2", "b2", "b3"} { // asking twice gives the same answer, but not after the reboot
+				if got, want := AskPermission(t, s, node, boot), boot == "b2"; got != want {
+					t.Errorf("%s: the permission in boot %s is %v, want %v", before, boot, got, want)
+				}
 			}
-			deliver("b2")
 			back("b2", false)
 			back("b3", true)
-			if got := PendingCommands(t, s, node); got != "" || policy() != before {
-				t.Errorf("%s: pending commands %q, policy %s", before, got, policy())
+			if d := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)); len(d.Commands) > 0 || d.Policy != before {
+				t.Errorf("%s: pending commands %+v, policy %s", before, d.Commands, d.Policy)
 			}
 			s.MustExpire(t, StartTime.Add(time.Hour))
 			if before == api.PolicyQuiesce {
@@ -250,26 +250,6 @@ func TestReboot(t *testing.T) {
 			}
 		}
 
-		// Resuming the node before delivery cancels the reboot.
-		Must[api.NodeCommand](t)(s.Delivery.EnqueueCommand(ctx, StartTime, Ada, node, api.CommandRebootDrained))
-		Must[api.Node](t)(s.At(StartTime, Ada).TransitionNode(ctx, node, lifecycle.Resume))
-		if d := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)); len(d.Commands) != 0 || d.Policy != api.PolicyInService {
-			t.Errorf("%+v", d)
-		}
-
-		// After delivery, the agent may be waiting for the package manager. A later drain must not reboot the node.
-		Must[api.NodeCommand](t)(s.Delivery.EnqueueCommand(ctx, StartTime, Ada, node, api.CommandRebootDrained))
-		s.MustExpire(t, StartTime.Add(time.Minute))
-		deliver("b3")
-		s.MustExpire(t, StartTime.Add(time.Hour))
-		if got := PendingCommands(t, s, node); got != "reboot_drained" {
-			t.Errorf("pending commands %q while the drain lasts", got)
-		}
-		Must[api.Node](t)(s.At(StartTime, Ada).TransitionNode(ctx, node, lifecycle.Resume))
-		s.MustExpire(t, StartTime.Add(time.Hour))
-		if d := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)); len(d.Commands) != 0 {
-			t.Errorf("commands %+v after the drain has ended", d.Commands)
-		}
 		CheckStore(t, s)
 	})
 }
@@ -290,12 +270,10 @@ func TestRemovalCancelsDrainedReboot(t *testing.T) {
 			node := Must[api.Registration](t)(s.Registration.Registration(ctx, MachineNo(1).UUID)).NodeID
 			ExerciseLink(t, s, node)
 			by := api.Caller{NodeID: node, KeyID: "k", Scope: api.ScopeAgent}
-			Must[api.NodeCommand](t)(s.Delivery.EnqueueCommand(ctx, StartTime, Ada, node, api.CommandRebootDrained))
+			GiveOrder(t, s, node, api.OrderReboot)
 			if c.delivered {
 				s.MustExpire(t, StartTime.Add(time.Minute))
-				if err := s.Delivery.MarkCommandsDelivered(ctx, StartTime, by, "b1", api.CommandKinds); err != nil {
-					t.Fatal(err)
-				}
+				AskPermission(t, s, node, "b1")
 			}
 			if c.expunge {
 				Must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, StartTime, Ada, node, api.ExpungeRequest{Confirm: MachineNo(1).Serial, Reason: "burned out"}))

@@ -8,11 +8,13 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 )
 
 // The test takes the planner's part, and checks what each step does to the nodes' commands and policies.
-func TestPatchInstructions(t *testing.T) {
+func TestPatchOrders(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		ctx, nodes := t.Context(), TwoNodes(t, s)
 		for _, node := range nodes {
@@ -27,7 +29,7 @@ func TestPatchInstructions(t *testing.T) {
 				next := &b.Rollouts[len(b.Rollouts)-1]
 				next.Nodes = append([]api.RolloutNode{}, next.Nodes...)
 				n := &next.Nodes[i]
-				n.Step, n.Patch = step, api.NodePatch{Stage: stage, Instructions: n.Patch.Instructions + 1, Sources: "debian"}
+				n.Step, n.Order, n.Patch.Sources = step, api.NodeOrder{ID: n.Order.ID + n.ID[len(n.ID)-4:], Stage: stage}, "debian"
 				r, b.Reason = *next, "a step"
 				return nil
 			}); err != nil {
@@ -36,10 +38,10 @@ func TestPatchInstructions(t *testing.T) {
 		}
 		answer := func(by int, id, version string) {
 			t.Helper()
-			result := api.OrderResult{ID: id, Sources: "debian", Versions: map[string]string{"lib": version}}
-			if err := s.At(StartTime, api.Caller{NodeID: nodes[by]}).LinkPatch(ctx, result); err != nil {
-				t.Fatal(err)
-			}
+			agent, versions := api.Caller{NodeID: nodes[by]}, map[string]string{"lib": version}
+			MustSucceed(t, s.At(StartTime, agent).LinkPatch(ctx, api.PatchVersions{Order: id, Sources: "debian", Versions: versions}))
+			report := api.OrderReport{ID: id, Phase: api.OrderFinished, Result: &api.OrderResult{Sources: "debian"}}
+			MustSucceed(t, s.Planning.SaveOrderReport(ctx, StartTime, agent, "b", report))
 		}
 		expect := func(i int, want string) {
 			t.Helper()
@@ -54,20 +56,22 @@ func TestPatchInstructions(t *testing.T) {
 		}
 
 		move(0, api.RebootPreparing, api.OrderPrepare)
-		answer(1, r.Instruction(r.Nodes[0]).ID, "0") // it has no instruction
-		answer(0, r.Instruction(r.Nodes[0]).ID, "2")
+		answer(1, r.Nodes[0].Order.ID, "0") // it has no order
+		answer(0, r.Nodes[0].Order.ID, "2")
 		move(1, api.RebootPreparing, api.OrderPrepare)
-		answer(1, r.Instruction(r.Nodes[1]).ID, "3")
+		answer(1, r.Nodes[1].Order.ID, "3")
 		expect(1, "in_service patch")
 
 		move(1, api.RebootDraining, api.OrderInstall)
 		expect(1, "quiesce patch_drained")
-		pending, err := s.Delivery.PendingUpdates(ctx, nodes[1], 99)
-		if err != nil || len(pending.Commands) > 0 || fmt.Sprint(pending.Patch.Versions) != "map[lib:2]" {
-			t.Fatalf("it must wait for the drain, and have the first version: %+v, %v", pending, err)
+		versions := Must[map[string]string](t)(db.Load(ctx, s.Read, "test", func(from *db.ReadTx) (map[string]string, error) {
+			return planning.FindVersions(from, r.Order(r.Nodes[1]))
+		}))
+		if got := fmt.Sprint(versions); got != "map[lib:2]" {
+			t.Errorf("the node is to install %s, want the first version that was reported, 2", got)
 		}
 		move(1, api.RebootDraining, api.OrderInstall) // another attempt
-		move(1, api.RebootRebooting, "")
+		move(1, api.RebootRebooting, api.OrderReboot)
 		expect(1, "quiesce reboot_drained")
 		move(1, api.RebootFailed, "")
 		expect(1, "in_service")
@@ -77,7 +81,7 @@ func TestPatchInstructions(t *testing.T) {
 		ExecSQL(t, s, `UPDATE node_commands SET delivered_at = 1`)
 		Must[api.Rollout](t)(s.Planning.SaveUndo(ctx, StartTime, Ada, r.ID, api.RolloutRequest{}))
 		expect(0, "quiesce patch_drained")
-		answer(0, r.Instruction(r.Nodes[0]).ID, "2")
+		answer(0, r.Nodes[0].Order.ID, "2")
 		expect(0, "in_service")
 	})
 }

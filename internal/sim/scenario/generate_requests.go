@@ -9,7 +9,7 @@ import (
 // addRequest adds a random operator request, together with a fault or another request that could keep it
 // from finishing.
 func (g *generator) addRequest() {
-	switch name := g.pickOne(g.active); g.rng.IntN(14) {
+	switch name := g.pickOne(g.active); g.rng.IntN(18) {
 	case 0, 1:
 		patched := g.active[slices.Index(g.active, name):]
 		g.addStep("%s %s", g.pickOne([]string{"patch", "patch_no_reboot"}), strings.Join(patched, " "))
@@ -49,7 +49,21 @@ func (g *generator) addRequest() {
 		g.addPowerCuts(name)
 	case 12, 13:
 		g.addWrongClock()
+	default:
+		g.addWithdrawnOrder(name)
 	}
+}
+
+// addWithdrawnOrder starts a patch or a reboot that meets a fault, and calls it off at some point.
+func (g *generator) addWithdrawnOrder(name string) {
+	g.addStep(g.pickOne([]string{"lock %s 1m", "lock %s 30m", "fail_reboot %s 1", "lose_permission %s 1"}), name)
+	g.addStep(g.pickOne([]string{"patch %s", "reboot %s"}), name)
+	g.now += g.upTo(2 * time.Minute)
+	if g.rng.IntN(2) == 0 {
+		g.addStep("node %s resume", name)
+		g.now += g.upTo(time.Hour)
+	}
+	g.addStep("rollout reboot undo")
 }
 
 // addPowerCuts starts a patch or a reboot of a machine, and requests three power cuts of that machine

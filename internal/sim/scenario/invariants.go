@@ -142,6 +142,7 @@ func (b *invariants) onAuditEntry(w *simulation, e api.AuditEntry) {
 		w.fail("%s was expunged by %s, which is not an operator", e.Subject, e.Actor)
 	}
 	w.checkClaims(e)
+	w.checkPermission(e)
 	b.trackDrains(w, e)
 	b.disks.onAuditEntry(w, e)
 	if e.Action == "rollout_completed" {

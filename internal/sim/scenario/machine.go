@@ -55,6 +55,9 @@ type machine struct {
 
 	cutAtSave      int       // counts down to the power cut of the step "power_cut_saving"
 	lostCredential int       // counts down to the lost reply of the step "lose_credential"
+	lostPermission int       // counts down to the lost reply of the step "lose_permission"
+	failedReboot   int       // counts down to the failure of the step "fail_reboot"
+	locks          int       // how many steps "lock" are in effect
 	replacedKeys   []string  // the agent keys that rotations have replaced
 	renewalAt      time.Time // when the agent's poll ends because of the age of its certificate
 

@@ -65,6 +65,9 @@ func (w *simulation) sendReply(c *call, response *http.Response, err error) {
 	if response != nil && c.m.losesCredential(c.request, response) {
 		return
 	}
+	if c.m.losesPermission(c.request) {
+		return
+	}
 	w.scheduleAfter(w.machineLatency(c.m), func() { c.complete(response, err) })
 }
 

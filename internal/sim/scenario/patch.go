@@ -41,7 +41,7 @@ func (m *machine) patch(i api.Order, d *resource.Declaration) api.OrderResult {
 		m.offerUpdates()
 	}
 	if i.Stage == api.OrderInstall {
-		if err := m.orders.Permit(); err != nil {
+		if err := m.beginInstallation(); err != nil {
 			return api.OrderResult{Error: err.Error()}
 		}
 		m.install()
@@ -71,12 +71,6 @@ func (m *machine) install() {
 	defer func() { m.installing = false }() // deferred, because a simulated power cut makes Sleep panic
 	m.w.must(m.kernel.Sleep(m.w.ctx, installTime))
 }
-
-// An orderedSystem implements orderjob.System.
-type orderedSystem struct{ m *machine }
-
-func (s orderedSystem) RebootObstacle() string { return "" }
-func (s orderedSystem) Reboot() error          { return s.m.Reboot() }
 
 func (s monitoredSession) TakeTrigger() (trigger string) {
 	trigger, s.m.trigger = s.m.trigger, ""

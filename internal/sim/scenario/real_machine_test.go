@@ -14,6 +14,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/client"
 	"muster.internal/internal/host/nodeclient"
+	"muster.internal/internal/host/orderjob"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -51,6 +52,9 @@ func (e *liveMachine) runAgent(addresses *client.Addresses) (wasStopped bool) {
 	session := e.m.node.PowerOn(nodeclient.NewSystemClock(rand.Text()), e)
 	config := session.Config(addresses, func(string) {})
 	config.Machine, config.Checkpoint = lockedSession{session, e}, e.m.checkpoint
+	config.Waker = new(nodeclient.Waker)
+	orders := orderjob.NewRunner(ctx, orderjob.Config{Clock: config.Clock, System: session, Wake: config.Waker.Wake, Log: config.Log})
+	config.Subsystems = append(config.Subsystems, nodeclient.Orders(orders))
 	_ = nodeclient.Run(ctx, config) // the test checks the fleet's final state
 	return ctx.Err() != nil
 }

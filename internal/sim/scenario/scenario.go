@@ -102,6 +102,9 @@ func (s Scenario) String() string {
 //	off MACHINE|all D                      cut the power
 //	power_cut MACHINE N                    cut the power during the Nth effect from now
 //	stall MACHINE D                        the next creation or update of a container takes D
+//	lock MACHINE D                         another program holds the package manager's lock
+//	fail_reboot MACHINE N                  the reboot command of the Nth order from now fails
+//	lose_permission MACHINE N              lose the Nth reply from now to a request for permission
 //	fail_silently MACHINE N                the next N effects report success but do nothing
 //	shift_clock MACHINE D                  move its clock by D
 //	lose_state MACHINE                     erase the agent's saved state and its list of managed resources
@@ -166,6 +169,7 @@ var stepSyntax = map[string]struct {
 	"net": {1, ""}, "partition": {3, "time"}, "slow": {4, "time"}, "off": {3, "time"}, "power_cut": {3, "number"},
 	"fail_silently": {3, "number"}, "stall": {3, "time"}, "shift_clock": {3, "time"}, "unhealthy": {4, "time"},
 	"lose_state": {2, ""}, "jam": {3, ""}, "lie": {2, ""},
+	"lock": {3, "time"}, "fail_reboot": {3, "number"}, "lose_permission": {3, "number"},
 	"second_address": {1, ""}, "unreachable": {3, "time"},
 	// Credentials.
 	"certificates": {2, "time"}, "ca": {2, ""}, "power_cut_saving": {3, "number"}, "lose_credential": {3, "number"},

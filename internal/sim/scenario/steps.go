@@ -203,6 +203,12 @@ func (m *machine) playStep(verb string, args []string) {
 		m.cutAtSave = parseInt(args[0])
 	case "lose_credential":
 		m.lostCredential = parseInt(args[0])
+	case "lock":
+		m.lockPackages(parseDuration(args[0]))
+	case "fail_reboot":
+		m.failedReboot = parseInt(args[0])
+	case "lose_permission":
+		m.lostPermission = parseInt(args[0])
 	case "unhealthy":
 		w.logRejection(m.makeUnhealthy(args[0], parseDuration(args[1])))
 	case "pull", "plug", "blank", "disk":

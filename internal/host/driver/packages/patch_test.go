@@ -87,7 +87,7 @@ func (h *patchHost) do(stage api.OrderStage) api.OrderResult {
 func (h *patchHost) succeed(stage api.OrderStage) api.OrderResult {
 	h.Helper()
 	r := h.do(stage)
-	if r.Error != "" || r.Validate() != nil {
+	if r.Error != "" || r.Sources == "" {
 		h.Fatalf("%s: %+v", stage, r)
 	}
 	return r

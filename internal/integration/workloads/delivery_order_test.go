@@ -1,0 +1,395 @@
+package workloads_test
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/db/dbtest"
+	"muster.internal/internal/control/recovery"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/orderjob"
+	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/testbed"
+)
+
+// An orderRig is one node with the real orderjob.Runner, and the real planner and polls. The test moves it
+// forward with tick.
+type orderRig struct {
+	*testing.T
+	plane    atomic.Pointer[Fixture]
+	database string
+	seconds  atomic.Int64
+	agent    api.Caller
+
+	runner   *orderjob.Runner
+	kill     context.CancelFunc
+	poll     api.LinkPoll
+	latest   api.LinkResponse
+	boots    atomic.Int64
+	isLocked atomic.Bool // another program holds the package manager's lock, and the mirror is slow
+	isSlow   atomic.Bool // an installation does not end
+	isMute   atomic.Bool // the answers to requests for permission are lost
+
+	installations, reboots atomic.Int64
+}
+
+var firstImage, secondImage = api.ImageRef{Name: "enroll", Digest: DigestNo(1)}, api.ImageRef{Name: "second", Digest: DigestNo(2)}
+
+func newOrderRig(t *testing.T) *orderRig {
+	r := &orderRig{T: t, database: rand.Text()}
+	release, err := dbtest.CreateMemory(t.Context(), r.database)
+	MustSucceed(t, err)
+	t.Cleanup(func() { release() })
+	s := r.open(r.database)
+	SetUpSite(t, s)
+	image := api.Image{Name: secondImage.Name, Kind: api.LinuxImage, Digest: secondImage.Digest}
+	MustSucceed(t, ErrorOf(s.Images.SaveImage(t.Context(), StartTime, Ada, image, false)))
+	AddBooter(t, s, "booter", "admin")
+	machine := MachineNo(1)
+	SetUpNode(t, s, machine, StartTime)
+	node := Must[api.Registration](t)(s.Registration.Registration(t.Context(), machine.UUID)).NodeID
+	r.agent = api.Caller{NodeID: node, ServerUUID: machine.UUID, KeyID: "k", Scope: api.ScopeAgent}
+	r.poll = api.LinkPoll{Version: "1", Capability: api.Capability, Image: firstImage.String()}
+	r.startAgent()
+	r.tick()
+	return r
+}
+
+func (r *orderRig) now() time.Time {
+	return StartTime.Add(time.Duration(r.seconds.Load()) * time.Second)
+}
+
+// open starts the control plane on a database.
+func (r *orderRig) open(database string) *Fixture {
+	s := NewFixture(r.T, db.Memory+database)
+	s.Features = control.NewFeatures(s.Store, control.Config{Now: r.now})
+	r.plane.Store(s)
+	return s
+}
+
+func (r *orderRig) startAgent() {
+	ctx, kill := context.WithCancel(r.Context())
+	var runner *orderjob.Runner
+	patch := func(o api.Order, _ *resource.Declaration) api.OrderResult {
+		if err := r.install(ctx, runner, o); err != nil {
+			return api.OrderResult{Error: err.Error()}
+		}
+		return api.OrderResult{Sources: "debian", NeedsTurn: true, Reboot: "a new kernel"}
+	}
+	runner = orderjob.NewRunner(ctx, orderjob.Config{
+		Clock: r, System: r, Patch: patch, RequestApply: func() {}, Wake: func() {}, Log: func(string) {},
+	})
+	r.runner, r.kill = runner, kill
+}
+
+// install stands in for the package driver. ctx ends if the agent is killed.
+func (r *orderRig) install(ctx context.Context, runner *orderjob.Runner, o api.Order) error {
+	for r.isLocked.Load() {
+		runner.WaitFor(r.RebootObstacle())
+		if err := errors.Join(r.Sleep(runner.Abandoned(), time.Second), ctx.Err()); err != nil {
+			return err
+		}
+	}
+	if o.Stage != api.OrderInstall {
+		return nil
+	}
+	if err := runner.Permit(); err != nil {
+		return err
+	}
+	r.installations.Add(1)
+	for r.isSlow.Load() && ctx.Err() == nil {
+		r.Sleep(ctx, time.Second)
+	}
+	return nil
+}
+
+func (r *orderRig) Moment() agent.Moment {
+	return agent.Moment{Boot: fmt.Sprint("boot ", r.boots.Load())}
+}
+
+func (r *orderRig) Sleep(ctx context.Context, d time.Duration) error {
+	return ctxtime.Sleep(ctx, d/200)
+}
+
+func (r *orderRig) Go(ctx context.Context, run func(context.Context)) (stop func()) {
+	go run(ctx)
+	return nil // a Runner never stops its goroutine
+}
+
+func (r *orderRig) RebootObstacle() string {
+	if r.isLocked.Load() {
+		return "a lock"
+	}
+	return ""
+}
+
+func (r *orderRig) Reboot() error {
+	r.reboots.Add(1)
+	return nil
+}
+
+func (r *orderRig) LinkPatch(context.Context, api.PatchVersions) error { return nil }
+
+func (r *orderRig) LinkPermission(ctx context.Context, request api.PermissionRequest) (api.Permission, error) {
+	p, err := r.plane.Load().As(r.agent).LinkPermission(ctx, request)
+	if r.isMute.Load() {
+		return api.Permission{}, errors.New("the answer was lost")
+	}
+	return p, err
+}
+
+// pollOnce sends one poll, and returns its answer without waiting for news.
+func (r *orderRig) pollOnce() (api.LinkResponse, error) {
+	r.poll.BootID, r.poll.Orders, r.poll.Time = r.Moment().Boot, r.runner.Reports(), r.now()
+	q, err := r.plane.Load().Delivery.BeginPoll(r.Context(), r.agent, r.poll)
+	if err != nil {
+		return api.LinkResponse{}, err
+	}
+	defer q.End()
+	a, _, err := q.Check(r.Context())
+	return a, err
+}
+
+// tick lets a second pass, in which the agent polls and the control plane plans.
+func (r *orderRig) tick() {
+	r.Helper()
+	s, ctx := r.plane.Load(), r.Context()
+	r.seconds.Add(1)
+	status := api.BooterStatus{Booter: "booter", Seq: math.MaxInt64, Staged: []string{firstImage.Digest, secondImage.Digest}}
+	MustSucceed(r, s.As(api.Caller{Booter: "booter"}).ReportBooter(ctx, status))
+	a, err := r.pollOnce()
+	if !api.IsCode(err, api.CodeUnavailable) { // the node is held
+		MustSucceed(r, err)
+	}
+	r.runner.Follow(r.poll, a, r)
+	r.latest, r.poll.Probed = a, a.Probe
+	if a.Declaration != nil {
+		r.poll.CurrentGeneration = a.Declaration.Generation
+		report := resource.Report{Generation: a.Declaration.Generation, Outcome: resource.OutcomeOK, Started: r.now(), Finished: r.now()}
+		MustSucceed(r, s.As(r.agent).LinkReport(ctx, report))
+	}
+	MustSucceed(r, s.Delivery.SaveLinks(ctx))
+	MustSucceed(r, s.Planning.RunPlanner(ctx))
+	s.MustExpire(r, r.now())
+}
+
+func (r *orderRig) until(what string, done func() bool) {
+	r.Helper()
+	if !testbed.Poll(func() bool { r.tick(); return done() }) {
+		r.Fatalf("timed out waiting for %s; the node is %+v, and the plan says %+v", what, r.node(), r.plane.Load().Planning.LastReport())
+	}
+}
+
+func (r *orderRig) admin() api.Fleet { return r.plane.Load().As(Ada) }
+
+func (r *orderRig) node() api.NodeDetail {
+	return Must[api.NodeDetail](r)(r.plane.Load().Nodes.LoadNode(r.Context(), r.agent.NodeID))
+}
+
+func (r *orderRig) hasCommand(match func(api.NodeCommand) bool) bool {
+	return slices.ContainsFunc(r.node().Commands, match)
+}
+
+func (r *orderRig) start(kind string) (api.Rollout, error) {
+	nodes, deadline := []string{r.agent.NodeID}, int(api.MaxRebootDeadline/time.Second)
+	if kind == "patch" {
+		return r.admin().PatchNodes(r.Context(), api.PatchRequest{NodeIDs: nodes, DeadlineSeconds: deadline})
+	}
+	request := api.RebootRequest{NodeIDs: nodes, DeadlineSeconds: deadline}
+	if kind == "upgrade" {
+		request.Image = secondImage.Name
+	}
+	return r.admin().RebootNodes(r.Context(), request)
+}
+
+// reach moves the node's turn to a phase, and keeps it there.
+func (r *orderRig) reach(phase string) {
+	r.isSlow.Store(true)
+	r.isLocked.Store(phase == "preparing")
+	r.until("the order to prepare", func() bool { return len(r.runner.Reports()) > 0 })
+	if phase == "preparing" {
+		return
+	}
+	r.until("the drain", func() bool { return r.node().Policy == api.PolicyQuiesce })
+	r.isLocked.Store(phase != "begun")
+	switch phase {
+	case "waiting":
+		r.until("the obstacle", func() bool { return r.hasCommand(func(c api.NodeCommand) bool { return c.WaitsFor == "a lock" }) })
+	case "begun":
+		r.until("the permission", func() bool { return r.hasCommand(func(c api.NodeCommand) bool { return c.Unstoppable }) })
+		r.until("the work", func() bool { return r.isMute.Load() || r.installations.Load()+r.reboots.Load() > 0 })
+	}
+}
+
+// withdraw calls the turn off, and reports whether the operator is told that it is too late.
+func (r *orderRig) withdraw(how, rollout string) (isTooLate bool) {
+	if how == "undo" {
+		return len(Must[api.Rollout](r)(r.admin().UndoRollout(r.Context(), rollout, api.RolloutRequest{})).Unstoppable) > 0
+	}
+	MustSucceed(r, ErrorOf(r.admin().TransitionNode(r.Context(), r.agent.NodeID, lifecycle.Resume)))
+	return r.hasCommand(func(c api.NodeCommand) bool { return c.Unstoppable })
+}
+
+// backUp copies the database, and returns a function that restores it and enters recovery mode.
+func (r *orderRig) backUp() (restore func()) {
+	name := rand.Text()
+	release, err := dbtest.CopyMemory(r.Context(), r.database, name)
+	MustSucceed(r, err)
+	r.Cleanup(func() { release() })
+	return func() {
+		s := NewFixture(r.T, db.Memory+name)
+		MustSucceed(r, ErrorOf(s.Recovery.EnterRecovery(r.Context(), r.now(), api.SystemCaller, recovery.Evidence{Cause: "a test"})))
+		s.Features = control.NewFeatures(s.Store, control.Config{Now: r.now})
+		r.plane.Store(s)
+	}
+}
+
+// settle completes any reboot that the agent has started, and waits until neither side has an order left.
+func (r *orderRig) settle() {
+	r.Helper()
+	r.isLocked.Store(false)
+	r.isSlow.Store(false)
+	r.isMute.Store(false)
+	r.until("the orders to end", func() bool {
+		if r.reboots.Load() > 0 && r.boots.Load() == 0 {
+			r.kill()
+			r.boots.Add(1)
+			r.startAgent()
+		}
+		return len(r.node().Commands) == 0 && len(r.runner.Reports()) == 0
+	})
+}
+
+func TestWithdrawEveryOrderInEveryPhase(t *testing.T) {
+	for _, kind := range []string{"patch", "reboot", "upgrade"} {
+		for _, phase := range []string{"preparing", "draining", "waiting", "begun"} {
+			for _, how := range []string{"undo", "uncordon"} {
+				if phase == "preparing" && how == "uncordon" {
+					continue // there is no drain to end yet
+				}
+				for _, fault := range []string{"no fault", "answer lost", "agent killed", "database restored"} {
+					t.Run(strings.Join([]string{kind, phase, how, fault}, "/"), func(t *testing.T) {
+						t.Parallel()
+						checkWithdrawal(newOrderRig(t), kind, phase, how, fault)
+					})
+				}
+			}
+		}
+	}
+}
+
+func checkWithdrawal(r *orderRig, kind, phase, how, fault string) {
+	ctx, hasBegun := r.Context(), phase == "begun"
+	rollout := Must[api.Rollout](r)(r.start(kind)).ID
+	r.isMute.Store(hasBegun && fault == "answer lost")
+	r.reach(phase)
+	restore := r.backUp()
+	if isTooLate := r.withdraw(how, rollout); isTooLate != hasBegun {
+		r.Errorf("the operator is told that it is too late: %v, want %v", isTooLate, hasBegun)
+	}
+
+	switch fault {
+	case "answer lost": // the agent does not learn of the withdrawal, and goes on until it asks
+		r.isLocked.Store(false)
+		r.isMute.Store(false)
+		testbed.WaitFor(r, "the agent to ask", func() bool {
+			isAccepted := func(report api.OrderReport) bool { return report.Phase == api.OrderAccepted }
+			return !slices.ContainsFunc(r.runner.Reports(), isAccepted)
+		})
+	case "agent killed":
+		r.kill()
+		r.reboots.Store(0) // it died just before its reboot command
+		r.startAgent()
+	case "database restored": // the order stands again, but nothing begins before the operator has reviewed it
+		restore()
+		r.isLocked.Store(false)
+		MustSucceed(r, r.admin().ResumeFromRecovery(ctx))
+		r.tick()
+		r.withdraw(how, rollout)
+		MustSucceed(r, r.admin().AcceptRollback(ctx, api.AcceptRollbackRequest{Nodes: []string{r.agent.NodeID}}))
+	}
+	r.settle()
+	if got := r.node().Policy; got != api.PolicyInService {
+		r.Errorf("the node's policy is %s, want in_service", got)
+	}
+
+	// A later drain carries nothing out.
+	MustSucceed(r, ErrorOf(r.admin().TransitionNode(ctx, r.agent.NodeID, lifecycle.Quiesce)))
+	r.until("the later drain", func() bool { return r.node().State == api.NodeQuiesced })
+	r.settle()
+
+	// Work that has begun goes on. A killed agent repeats it, unless the node is no longer drained.
+	var installations, reboots int64
+	switch isRepeated := fault == "agent killed" && how == "undo"; {
+	case !hasBegun:
+	case kind == "patch" && isRepeated:
+		installations = 2
+	case kind == "patch":
+		installations = 1
+	case fault != "agent killed" || isRepeated:
+		reboots = 1
+	}
+	if r.installations.Load() != installations || r.reboots.Load() != reboots {
+		r.Errorf("got %d installations and %d reboots, want %d and %d", r.installations.Load(), r.reboots.Load(), installations, reboots)
+	}
+}
+
+// After a restore, a node that the database has as drained may be running its workloads again.
+func TestRebootWaitsForTheLatestDeclaration(t *testing.T) {
+	r := newOrderRig(t)
+	MustSucceed(t, ErrorOf(r.start("reboot")))
+	r.reach("waiting")
+	s := r.plane.Load()
+	MustSucceed(t, ErrorOf(s.Delivery.SaveOwnDeclaration(t.Context(), r.now(), Ada, r.agent.NodeID, SampleDeclaration(t, "hello"))))
+	request := api.PermissionRequest{Order: r.runner.Reports()[0].ID, BootID: r.Moment().Boot, CurrentGeneration: r.poll.CurrentGeneration}
+	if Must[api.Permission](t)(r.LinkPermission(t.Context(), request)).Granted {
+		t.Error("an agent that lacks the latest declaration got the permission")
+	}
+	r.isLocked.Store(false)
+	r.until("the reboot", func() bool { return r.reboots.Load() == 1 })
+}
+
+func TestAgentWithoutOrdersGetsOnlyAnImageUpgradeOrAForcedReboot(t *testing.T) {
+	r := newOrderRig(t)
+	r.poll.Version, r.poll.Capability = "0.1.0", api.MinCapability
+	r.tick()
+	for _, kind := range []string{"patch", "reboot"} {
+		WantErrorText(t, ErrorOf(r.start(kind)), "muster-host 0.1.0, is too old")
+	}
+
+	rollout := Must[api.Rollout](t)(r.start("upgrade")).ID
+	r.until("the command", func() bool { return slices.Contains(r.latest.Commands, api.CommandRebootDrained) })
+	r.boots.Add(1)
+	r.poll.Image = secondImage.String()
+	r.until("the verification", func() bool {
+		return Must[api.RolloutDetail](t)(r.admin().Rollout(t.Context(), rollout)).Nodes[0].Step == api.RebootVerifying
+	})
+
+	MustSucceed(t, ErrorOf(r.admin().ForceReboot(t.Context(), api.ForceRebootRequest{NodeIDs: []string{r.agent.NodeID}})))
+	r.until("the forced reboot", func() bool { return slices.Contains(r.latest.Commands, api.CommandReboot) })
+}
+
+func TestFailureOfAForcedRebootIsShown(t *testing.T) {
+	r := newOrderRig(t)
+	MustSucceed(t, ErrorOf(r.admin().ForceReboot(t.Context(), api.ForceRebootRequest{NodeIDs: []string{r.agent.NodeID}})))
+	r.tick()
+	r.poll.RebootError = "its reboot command failed: masked"
+	r.tick()
+	if got := r.node().Commands[0].Error; got != r.poll.RebootError {
+		t.Errorf("the command's error is %q, want %q", got, r.poll.RebootError)
+	}
+}
