@@ -58,7 +58,6 @@ func newOrderRig(t *testing.T) *orderRig {
 	SetUpSite(t, s)
 	image := api.Image{Name: secondImage.Name, Kind: api.LinuxImage, Digest: secondImage.Digest}
 	MustSucceed(t, ErrorOf(s.Images.SaveImage(t.Context(), StartTime, Ada, image, false)))
-	AddBooter(t, s, "booter", "admin")
 	machine := MachineNo(1)
 	SetUpNode(t, s, machine, StartTime)
 	node := Must[api.Registration](t)(s.Registration.Registration(t.Context(), machine.UUID)).NodeID
@@ -169,8 +168,8 @@ func (r *orderRig) tick() {
 	r.Helper()
 	s, ctx := r.plane.Load(), r.Context()
 	r.seconds.Add(1)
-	status := api.BooterStatus{Booter: "booter", Seq: math.MaxInt64, Staged: []string{firstImage.Digest, secondImage.Digest}}
-	MustSucceed(r, s.As(api.Caller{Booter: "booter"}).ReportBooter(ctx, status))
+	status := api.BooterStatus{Booter: "b1", Seq: math.MaxInt64, Staged: []string{firstImage.Digest, secondImage.Digest}}
+	MustSucceed(r, s.As(BooterCaller).ReportBooter(ctx, status))
 	a, err := r.pollOnce()
 	if !api.IsCode(err, api.CodeUnavailable) { // the node is held
 		MustSucceed(r, err)
@@ -190,7 +189,7 @@ func (r *orderRig) tick() {
 func (r *orderRig) until(what string, done func() bool) {
 	r.Helper()
 	if !testbed.Poll(func() bool { r.tick(); return done() }) {
-		r.Fatalf("timed out waiting for %s; the node is %+v, and the plan says %+v", what, r.node(), r.plane.Load().Planning.LastReport())
+		r.Fatalf("timed out waiting for %s; the node is %+v, and the plan says %+v", what, r.node(), r.plane.Load().Planning.LastRun())
 	}
 }
 
