@@ -2,10 +2,10 @@ package workloads_test
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"math"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -16,8 +16,6 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/control"
 	. "muster.internal/internal/control/controltest"
-	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/host/agent"
@@ -30,10 +28,9 @@ import (
 // forward with tick.
 type orderRig struct {
 	*testing.T
-	plane    atomic.Pointer[Fixture]
-	database string
-	seconds  atomic.Int64
-	agent    api.Caller
+	plane   atomic.Pointer[Fixture]
+	seconds atomic.Int64
+	agent   api.Caller
 
 	runner   *orderjob.Runner
 	kill     context.CancelFunc
@@ -50,14 +47,13 @@ type orderRig struct {
 var firstImage, secondImage = api.ImageRef{Name: "enroll", Digest: DigestNo(1)}, api.ImageRef{Name: "second", Digest: DigestNo(2)}
 
 func newOrderRig(t *testing.T) *orderRig {
-	r := &orderRig{T: t, database: rand.Text()}
-	release, err := dbtest.CreateMemory(t.Context(), r.database)
-	MustSucceed(t, err)
-	t.Cleanup(func() { release() })
-	s := r.open(r.database)
+	r := &orderRig{T: t}
+	s := NewFixture(t, SQLiteURL(t))
+	r.serve(s)
 	SetUpSite(t, s)
 	image := api.Image{Name: secondImage.Name, Kind: api.LinuxImage, Digest: secondImage.Digest}
 	MustSucceed(t, ErrorOf(s.Images.SaveImage(t.Context(), StartTime, Ada, image, false)))
+	AddBooter(t, s, "b1", "admin")
 	machine := MachineNo(1)
 	SetUpNode(t, s, machine, StartTime)
 	node := Must[api.Registration](t)(s.Registration.Registration(t.Context(), machine.UUID)).NodeID
@@ -72,12 +68,10 @@ func (r *orderRig) now() time.Time {
 	return StartTime.Add(time.Duration(r.seconds.Load()) * time.Second)
 }
 
-// open starts the control plane on a database.
-func (r *orderRig) open(database string) *Fixture {
-	s := NewFixture(r.T, db.Memory+database)
+// serve starts a control plane with the rig's clock on the database of s.
+func (r *orderRig) serve(s *Fixture) {
 	s.Features = control.NewFeatures(s.Store, control.Config{Now: r.now})
 	r.plane.Store(s)
-	return s
 }
 
 func (r *orderRig) startAgent() {
@@ -245,15 +239,12 @@ func (r *orderRig) withdraw(how, rollout string) (isTooLate bool) {
 
 // backUp copies the database, and returns a function that restores it and enters recovery mode.
 func (r *orderRig) backUp() (restore func()) {
-	name := rand.Text()
-	release, err := dbtest.CopyMemory(r.Context(), r.database, name)
-	MustSucceed(r, err)
-	r.Cleanup(func() { release() })
+	file := filepath.Join(r.TempDir(), "backup.db")
+	MustSucceed(r, ErrorOf(RawDB(r, r.plane.Load()).Exec("VACUUM INTO '"+file+"'")))
 	return func() {
-		s := NewFixture(r.T, db.Memory+name)
-		MustSucceed(r, ErrorOf(s.Recovery.EnterRecovery(r.Context(), r.now(), api.SystemCaller, recovery.Evidence{Cause: "a test"})))
-		s.Features = control.NewFeatures(s.Store, control.Config{Now: r.now})
-		r.plane.Store(s)
+		s, evidence := NewFixture(r.T, file), recovery.Evidence{Cause: "it was restored"}
+		MustSucceed(r, ErrorOf(s.Recovery.EnterRecovery(r.Context(), r.now(), api.SystemCaller, evidence)))
+		r.serve(s)
 	}
 }
 
