@@ -141,10 +141,11 @@ func (p *plan) startRebootRollback(undone api.Rollout) {
 // A rebootRollout advances one reboot rollout during one pass.
 type rebootRollout struct {
 	*plan
-	rollout   *api.Rollout
-	obstacle  string // the first thing that the rollout waits for
-	preparing int    // nodes that are preparing
-	probes    int    // waiting nodes that have yet to answer a probe
+	rollout      *api.Rollout
+	obstacle     string // the first thing that the rollout waits for
+	isRechecking bool   // one of the nodes that startNodes has passed is repeating its check
+	preparing    int    // nodes that are preparing
+	probes       int    // waiting nodes that have yet to answer a probe
 }
 
 // A turn describes one of the two kinds of turn that a node can have in a rollout: one that only reboots

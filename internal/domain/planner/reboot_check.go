@@ -32,16 +32,19 @@ func (rr *rebootRollout) checkWait(entry *api.RolloutNode, n *node) string {
 	if entry.Order.Stage == api.OrderInstall {
 		return "" // it is still drained after a failed installation, and another order would end that drain
 	}
-	// The wait for clients can outlast a check, and would begin anew if the node prepared again.
 	awaitsClients := slices.ContainsFunc(n.planned.Placements, func(pl api.BlueprintPlacement) bool { return pl.Unlisted != "" })
-	isRecent := awaitsClients || rr.input.CreatedAt.Sub(entry.Check.PassedAt) < maxCheckAge+rr.maxDNSWait()
-	isOfThisBoot := !entry.Check.PassedAt.IsZero() && entry.Check.BootID == n.input.Boot.ID
-	if isRecent && isOfThisBoot {
+	isRecent := rr.input.CreatedAt.Sub(entry.Check.PassedAt) < maxCheckAge+rr.maxDNSWait()
+	hasPassed := !entry.Check.PassedAt.IsZero() && entry.Check.BootID == n.input.Boot.ID
+	switch {
+	case hasPassed && awaitsClients: // that wait can outlast a check, and would begin anew if the node prepared again
 		return ""
-	}
+	case hasPassed && isRecent && rr.isRechecking: // the nodes keep their order
+		return "an earlier node is repeating its check"
+	case hasPassed && isRecent:
+		return ""
 	// The budget would admit any of the waiting nodes, but most of their checks would be too old again by their turn.
-	if rr.preparing < maxRebootProbes || rr.rollout.Forced {
-		entry.Prepared = false
+	case rr.preparing < maxRebootProbes || rr.rollout.Forced:
+		entry.Prepared, rr.isRechecking = false, true
 		rr.beginPreparation(entry)
 	}
 	return "waiting for its agent to check that it can boot again"

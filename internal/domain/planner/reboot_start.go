@@ -39,6 +39,9 @@ func (rr *rebootRollout) startNodes() {
 			break
 		}
 		entry := &r.Nodes[i]
+		if entry.Step == api.RebootPreparing && entry.Check.BootID != "" {
+			rr.isRechecking = true
+		}
 		if entry.Step != api.RebootPending {
 			continue
 		}

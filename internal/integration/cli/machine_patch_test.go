@@ -77,13 +77,21 @@ func TestUnmetRequirementHaltsUntilItIsRepairedOrAccepted(t *testing.T) {
 		}
 		return n.Link.BootID
 	}
+	entry := func() api.RolloutNode {
+		t.Helper()
+		d, err := f.Client().Rollout(t.Context(), f.LatestRollout().ID)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return d.Nodes[0]
+	}
 	// halt runs a command that must halt without a reboot, and returns the command that resumes its rollout.
 	halt := func(command, want string) (resume, code string) {
 		t.Helper()
 		before := bootID()
 		f.Expect(1, "", command+clitest.Wait, want+": "+fault)
 		r := f.LatestRollout()
-		code = r.Nodes[0].DifferenceCode()
+		code = entry().DifferenceCode()
 		f.Succeed("rollout status "+r.ID, `file systems +not met`, "--confirm "+code)
 		f.Eventually("machine ls", "web1 .*in_service")
 		if after := bootID(); after != before {
@@ -102,8 +110,8 @@ func TestUnmetRequirementHaltsUntilItIsRepairedOrAccepted(t *testing.T) {
 
 	f.WriteFile("dev/missing-disk", "")
 	resume, code := halt("machine reboot web1 --yes", "before its turn")
-	if entry := f.LatestRollout().Nodes[0]; entry.BootID != "" {
-		t.Errorf("got %+v, want a node whose drain has not begun", entry)
+	if got := entry(); got.BootID != "" {
+		t.Errorf("got %+v, want a node whose drain has not begun", got)
 	}
 	halt(resume, "before its turn")
 	expectReboot(resume + " --confirm " + code)

@@ -54,7 +54,7 @@ func newAptPatchHost(t *testing.T, controls ...string) *patchHost {
 	})
 	h.offer(controls...)
 	packagetest.MustRefresh(t, p)
-	if out, err := p.run(managers["apt"], append(managers["apt"].installCommand(packageRule{}), "?not(?installed)")); err != nil {
+	if out, err := p.run(managers["apt"], append(managers["apt"].installCommand(packageRule{}), "?not(?installed)?not(?virtual)")); err != nil {
 		t.Fatal(err, out)
 	}
 	return h
