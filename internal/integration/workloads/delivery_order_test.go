@@ -50,9 +50,12 @@ func newOrderRig(t *testing.T) *orderRig {
 	r := &orderRig{T: t}
 	s := NewFixture(t, SQLiteURL(t))
 	r.serve(s)
+	variants := []api.ImageVariant{{Arch: "amd64", Files: []api.ImageFile{{Role: "kernel"}, {Role: "initrd"}, {Role: "rootfs"}}}}
+	for _, ref := range []api.ImageRef{firstImage, secondImage} {
+		image := api.Image{Name: ref.Name, Kind: api.LinuxImage, Digest: ref.Digest, Variants: variants}
+		MustSucceed(t, ErrorOf(s.Images.SaveImage(t.Context(), StartTime, Ada, image, false)))
+	}
 	SetUpSite(t, s)
-	image := api.Image{Name: secondImage.Name, Kind: api.LinuxImage, Digest: secondImage.Digest}
-	MustSucceed(t, ErrorOf(s.Images.SaveImage(t.Context(), StartTime, Ada, image, false)))
 	AddBooter(t, s, "b1", "admin")
 	machine := MachineNo(1)
 	SetUpNode(t, s, machine, StartTime)
