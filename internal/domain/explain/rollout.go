@@ -87,13 +87,16 @@ func PatchOutcome(n api.RolloutNode) string {
 	return strings.Join(parts, "; ")
 }
 
-// CheckNotes returns one line for each reason why a requirement in the nodes' checks is not met or is unchecked,
-// with the nodes to which it applies.
+// CheckNotes returns one line for each thing that the nodes' checks have left unchecked, with the nodes to which it
+// applies. A fault needs no line, because it is the reason why its node has failed.
 func CheckNotes(nodes []api.RolloutNode) (lines []string) {
 	titles := map[string][]string{}
 	for _, n := range nodes {
-		for _, note := range display.RequirementNotes(n.Check.Requirements) {
-			titles[note] = append(titles[note], n.Title)
+		for _, r := range n.Check.Requirements {
+			r.Faults = nil
+			for _, note := range display.RequirementNotes(api.Requirements{r}) {
+				titles[note] = append(titles[note], n.Title)
+			}
 		}
 	}
 	for _, note := range slices.Sorted(maps.Keys(titles)) {

@@ -92,7 +92,7 @@ func TestUnmetRequirementHaltsUntilItIsRepairedOrAccepted(t *testing.T) {
 		f.Expect(1, "", command+clitest.Wait, want+": "+fault)
 		r := f.LatestRollout()
 		code = entry().DifferenceCode()
-		f.Succeed("rollout status "+r.ID, `file systems +not met`, "--confirm "+code)
+		f.Expect(1, "", "rollout status "+r.ID, `file systems +not met`, "--confirm "+code)
 		f.Eventually("machine ls", "web1 .*in_service")
 		if after := bootID(); after != before {
 			t.Fatalf("%s: got the boot %s, want the node to stay in %s", command, after, before)

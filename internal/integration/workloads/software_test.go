@@ -1,6 +1,7 @@
 package workloads_test
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -175,6 +176,32 @@ func TestSoftwareFromAnEarlierBootIsUnknown(t *testing.T) {
 			if page, err := p.Admin.MachineViews(ctx, api.MachineViewFilter{Selector: selector}); err != nil || page.Total != 1 {
 				p.Errorf("read in boot %s: %s selects %d machines (error %v), want 1", tt.readIn, selector, page.Total, err)
 			}
+		}
+	})
+}
+
+func TestPreviewNamesTheLeftoversThatTheRolloutRemoves(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx, h := p.Context(), p.NewAgent(1)
+		h.EnterService(p)
+		kernels := []string{"linux-image-6.1.0-1-amd64"}
+		reported := api.Leftovers{Kernels: kernels, Roots: []string{strings.Repeat("a", 64)}}
+		p.OK(h.Client.LinkServices(ctx, api.Services{Leftovers: reported}))
+		p.OK(ErrorOf(h.Client.LinkSoftware(ctx, withLibrary("1")))) // the rollout may find updates that it has not reported
+
+		request := api.PatchRequest{NodeIDs: []string{h.Node}}
+		patch := func(ctx context.Context) error { return ErrorOf(p.Admin.PatchNodes(ctx, request)) }
+		preview := Must[api.DryRunResult](p)(p.Admin.DryRun(ctx, api.DryRunRequest{Requests: Must[[]api.Request](p)(api.Record(ctx, patch))}))
+		if diff := cmp.Diff(map[string]api.Leftovers{h.Node: {Kernels: kernels}}, preview.Impact.Leftovers()); diff != "" {
+			p.Errorf("the preview names other leftovers (-want +got):\n%s", diff)
+		}
+
+		request.Remove = map[string]api.Leftovers{h.Node: {Roots: []string{"../var"}}}
+		p.WantProblem(patch(ctx), api.CodeInvalid)
+		request.Remove = map[string]api.Leftovers{h.Node: reported}
+		r := Must[api.Rollout](p)(p.Admin.PatchNodes(ctx, request))
+		if diff := cmp.Diff(api.Leftovers{Kernels: kernels}, r.Order(r.Nodes[0]).Remove); diff != "" {
+			p.Errorf("a patch without an image removes other leftovers (-want +got):\n%s", diff)
 		}
 	})
 }
