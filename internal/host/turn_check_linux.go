@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io/fs"
 	"os"
-	"os/exec"
 	"runtime"
 	"slices"
 	"time"
@@ -56,30 +55,27 @@ func (n *linuxNode) checkRoomForRoot(c *turncheck.Check, root api.RootArchive, r
 // verifierTimeout limits each tool that verifies the configuration. findmnt can hang on a dead file server.
 const verifierTimeout = time.Minute
 
-// runVerifier runs a tool that exits with an error if it has findings, and returns those.
-func runVerifier(ctx context.Context, command ...string) (findings string, _ error) {
+// runVerifier runs a tool and returns its output. The tool also fails if it has findings.
+func runVerifier(ctx context.Context, command ...string) (string, error) {
 	out := &tool.Tail{Limit: 1 << 20}
 	err := tool.RunDetached(ctx, out, command, verifierTimeout, nil)
-	if exit, hasExited := errors.AsType[*exec.ExitError](err); hasExited && exit.Exited() {
-		err = nil
-	}
-	return out.String(), err
+	return out.String(), tool.WithOutput(err, out.String())
 }
 
 func checkFileSystems(ctx context.Context, c *turncheck.Check) {
 	fstab, err := os.ReadFile("/etc/fstab")
-	var findings string
-	if err == nil {
-		findings, err = runVerifier(ctx, "findmnt", "--verify")
-	} else if errors.Is(err, fs.ErrNotExist) {
-		err = nil
-	}
-	if err != nil {
-		c.Unchecked(api.RequireFileSystems, "cannot verify /etc/fstab: %v", err)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		c.Unchecked(api.RequireFileSystems, "%v", err)
 		return
+	}
+	var findings string
+	var failure error
+	if len(fstab) > 0 {
+		findings, failure = runVerifier(ctx, "findmnt", "--verify")
 	}
 	_, notInContainer := os.Stat("/run/systemd/container")
 	c.FileSystems(string(fstab), findings, notInContainer == nil)
+	c.ToolFailed(api.RequireFileSystems, "findmnt --verify", failure)
 }
 
 func checkServices(ctx context.Context, c *turncheck.Check) {
@@ -89,15 +85,16 @@ func checkServices(ctx context.Context, c *turncheck.Check) {
 		return
 	}
 	services := turncheck.StartedAtBoot(survey)
-	findings, err := runVerifier(ctx, append([]string{"systemd-analyze", "verify", "--man=no", "--"}, services...)...)
-	if err != nil {
-		c.Unchecked(api.RequireServices, "cannot verify its units: %v", err)
-		return
+	var findings string
+	var failure error
+	if len(services) > 0 {
+		findings, failure = runVerifier(ctx, append([]string{"systemd-analyze", "verify", "--man=no", "--"}, services...)...)
 	}
 	c.Services(services, findings, func(service string) string {
 		text, _ := runVerifier(ctx, "systemctl", "cat", "--", service) // without the text, the finding is doubtful
 		return text
 	})
+	c.ToolFailed(api.RequireServices, "systemd-analyze verify", failure)
 }
 
 // packageDriver returns a new driver for the machine's packages.

@@ -48,6 +48,14 @@ func (c *Check) Unchecked(name api.RequirementName, format string, args ...any) 
 	}
 }
 
+// ToolFailed must follow the judgment of a tool's findings. If the tool has failed with err, and none of them
+// explains that, it may be missing or may have given up, so the requirement is unchecked. err may be nil.
+func (c *Check) ToolFailed(name api.RequirementName, tool string, err error) {
+	if err != nil && c.requirement(name).State == api.RequirementMet {
+		c.Unchecked(name, "%s failed: %v", tool, err)
+	}
+}
+
 // Downloads judges whether a patch has its packages. err is why they could not be downloaded, or nil.
 func (c *Check) Downloads(err error) {
 	c.requirement(api.RequireDownloads)

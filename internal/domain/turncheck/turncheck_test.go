@@ -210,3 +210,23 @@ func TestOnlyServicesThatABootStartsAreVerified(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestFailureOfAToolWithoutFindingsIsUnchecked(t *testing.T) {
+	var c Check
+	c.Services([]string{"web.service"}, "", nil)
+	c.ToolFailed(api.RequireServices, "systemd-analyze", errors.New("executable file not found"))
+	expect(t, c, unchecked)
+}
+
+func TestFurtherFaultsAppearOnceTheFirstAreAccepted(t *testing.T) {
+	judge := func(accepted []string) Check {
+		c := Check{Accepted: accepted}
+		for _, dir := range strings.Fields("a b c d e f") {
+			c.Room(Room{Dir: dir, Needed: 1})
+		}
+		return c
+	}
+	first := judge(nil)
+	expect(t, first, notMet, "room:a", "room:b", "room:c", "room:d", "room:e")
+	expect(t, judge(first.Unmet), notMet, "room:f")
+}

@@ -1,7 +1,6 @@
 package packages
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -82,8 +81,8 @@ type OldKernels struct {
 
 // Packages returns the value of api.Leftovers.Kernels.
 func (o *OldKernels) Packages(p *Driver) []string {
-	state := fmt.Sprint(p.readKernels().Old(), p.describeFiles("var/lib/dpkg/status", "var/lib/apt/extended_states"))
-	if state != o.state {
+	files := slices.Concat(loaderFiles, loaderVariables, []string{"var/lib/dpkg/status", "var/lib/apt/extended_states"})
+	if state := p.describeFiles(files...); state != o.state {
 		o.state, o.packages = state, packagesOf(p.findOldKernels())
 	}
 	return o.packages

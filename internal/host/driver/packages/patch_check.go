@@ -5,7 +5,6 @@ import (
 	"io/fs"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -35,6 +34,10 @@ func (r *patchRun) check() api.TurnCheck {
 
 // checkRoom adds to c whether the pending updates fit. out is the output of their download.
 func (r *patchRun) checkRoom(c *turncheck.Check, pending []api.PackageUpdate, out string) {
+	if r.name != "apt" {
+		c.Unchecked(api.RequireRoom, "%s checks that only when it installs", r.name)
+		return
+	}
 	removed := r.findNamedKernels()
 	usr := r.measure("/usr", removed, "usr/lib/modules/%s")
 	if kernels := r.readKernels(); len(kernels.Installed) > 0 {
@@ -42,13 +45,9 @@ func (r *patchRun) checkRoom(c *turncheck.Check, pending []api.PackageUpdate, ou
 		boot := r.measure("/boot", removed, "boot/*-%s")
 		initramfs, _ := r.initramfsOf(kernels.Newest)
 		boot.Margin = r.sizeOf(initramfs)
-		boot.Needed = int64(r.countNewKernels(pending)) * r.sizeOf("boot/*-"+kernels.Newest, "boot/*-"+kernels.Newest+".img")
+		boot.Needed = int64(r.countNewKernels(pending)) * r.sizeOf("boot/*-"+kernels.Newest)
 		c.Room(boot)
 		usr.Freed += boot.Freed // apt's figure includes the files that go to /boot, which may be on the same file system
-	}
-	if r.name != "apt" {
-		c.Unchecked(api.RequireRoom, "%s checks the room outside /boot only when it installs", r.name)
-		return
 	}
 	usr.Needed = parseAptGrowth(out)
 	c.Room(usr)
@@ -75,12 +74,6 @@ func (r *patchRun) completeDownloads() (pending []api.PackageUpdate, out string,
 
 // countNewKernels returns how many kernels the updates add to those that are installed.
 func (r *patchRun) countNewKernels(updates []api.PackageUpdate) (count int) {
-	if r.name == "dnf" {
-		if slices.ContainsFunc(updates, func(u api.PackageUpdate) bool { return u.Name == "kernel-core" }) {
-			return 1
-		}
-		return 0
-	}
 	// The error is ignored, because adjustPlan has just run the same simulation.
 	_ = r.query(r.manager, r.command(updates, "--simulate"), " ", func(fields []string) {
 		u, _ := parseAptInstall(fields)
@@ -105,10 +98,10 @@ func (r *patchRun) measure(dir string, removed []oldKernel, files string) turnch
 	return room
 }
 
-// sizeOf returns the size of the files that match the patterns, or are below a directory that does. It leaves
+// sizeOf returns the size of the files that match the pattern, or are below a directory that does. It leaves
 // out what it cannot read.
-func (p *Driver) sizeOf(patterns ...string) (size int64) {
-	for _, path := range p.glob(patterns...) {
+func (p *Driver) sizeOf(pattern string) (size int64) {
+	for _, path := range p.glob(pattern) {
 		_ = filepath.Walk(path, func(_ string, info fs.FileInfo, err error) error {
 			if err == nil && info.Mode().IsRegular() {
 				size += info.Size()
