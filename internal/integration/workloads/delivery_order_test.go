@@ -186,7 +186,7 @@ func (r *orderRig) tick() {
 func (r *orderRig) until(what string, done func() bool) {
 	r.Helper()
 	if !testbed.Poll(func() bool { r.tick(); return done() }) {
-		r.Fatalf("timed out waiting for %s; the node is %+v, and the plan says %+v", what, r.node(), r.plane.Load().Planning.LastRun())
+		r.Fatalf("timed out waiting for %s; the commands are %+v, and the plan says %+v", what, r.node().Commands, r.plane.Load().Planning.LastRun())
 	}
 }
 
@@ -263,7 +263,8 @@ func (r *orderRig) settle() {
 			r.boots.Add(1)
 			r.startAgent()
 		}
-		return len(r.node().Commands) == 0 && len(r.runner.Reports()) == 0
+		// An interrupted installation halts its rollout, which keeps the failed order until an operator decides.
+		return !r.hasCommand(func(c api.NodeCommand) bool { return c.Error == "" }) && len(r.runner.Reports()) == 0
 	})
 }
 
@@ -310,10 +311,11 @@ func checkWithdrawal(r *orderRig, kind, phase, how, fault string) {
 	case "database restored": // the order stands again, but nothing begins before the operator has reviewed it
 		restore()
 		r.isLocked.Store(false)
-		MustSucceed(r, r.admin().ResumeFromRecovery(ctx))
+		MustSucceed(r, r.plane.Load().Recovery.SaveResumption(ctx, r.now(), Ada))
 		r.tick()
 		r.withdraw(how, rollout)
-		MustSucceed(r, r.admin().AcceptRollback(ctx, api.AcceptRollbackRequest{Nodes: []string{r.agent.NodeID}}))
+		accept := api.AcceptRollbackRequest{Nodes: []string{r.agent.NodeID}, Confirm: []string{"own/" + r.node().Hostname}}
+		MustSucceed(r, r.admin().AcceptRollback(ctx, accept))
 	}
 	r.settle()
 	if got := r.node().Policy; got != api.PolicyInService {
