@@ -468,10 +468,11 @@ var rolloutActions = []*action{{
 		d.Command = command("rollout", "undo", o.ID, reason.option())
 		d.Done = "Started to undo the " + o.Title()
 		d.Run = func(ctx context.Context) error {
-			return errorOf(r.api.UndoRollout(ctx, o.ID, api.RolloutRequest{
-				Reason:  reason.value(ctx),
-				Confirm: d.confirmedModules(ctx),
-			}))
+			undone, err := r.api.UndoRollout(ctx, o.ID, api.RolloutRequest{Reason: reason.value(ctx), Confirm: d.confirmedModules(ctx)})
+			if len(undone.Unstoppable) > 0 && !api.IsDryRun(ctx) {
+				d.Done += ", but " + api.ListSome(undone.Unstoppable)
+			}
+			return err
 		}
 		return nil
 	},

@@ -37,6 +37,7 @@ func findPendingOrder(from db.Querier, nodeID string, generation int64) (o pendi
 	if err != nil {
 		return o, err
 	}
+	o.Withdrawn = n.Policy != api.PolicyQuiesce // muster 0.1.0 did not record the end of the drain
 	// After a restore of the database, a node that is recorded as drained is so only once it has the latest declaration.
 	latest, err := store.FindLatestGeneration(from, nodeID)
 	o.isDue = n.State == api.NodeQuiesced && generation >= latest

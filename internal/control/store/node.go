@@ -127,7 +127,7 @@ func (t *Tx) updateNode(m *Machine, next lifecycle.State, seq int64) error {
 	if err := t.syncQuorum(n, prev.Policy); err != nil {
 		return err
 	}
-	if err := t.cancelObsoleteCommands(n); err != nil {
+	if err := t.cancelObsoleteCommands(n, prev.Policy); err != nil {
 		return err
 	}
 	if err := t.syncErasures(n, nil); err != nil {

@@ -116,14 +116,14 @@ func FindCommand(from db.Querier, nodeID string, kind api.CommandKind) (*api.Nod
 }
 
 // cancelObsoleteCommands cancels the commands that no longer apply to a node. For an expunged or
-// decommissioned node, that is all of them. Otherwise it is the order that needs a drain, once there is none.
-func (t *Tx) cancelObsoleteCommands(n *api.Node) error {
+// decommissioned node, that is all of them. Otherwise it is the order that needs a drain, if that has just ended.
+func (t *Tx) cancelObsoleteCommands(n *api.Node, previous api.NodePolicy) error {
 	removed := n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned
-	if n.Policy == api.PolicyQuiesce && !removed {
-		return nil
-	}
 	if !removed {
-		return t.withdrawOrder(n)
+		if previous == api.PolicyQuiesce && n.Policy != previous {
+			return t.withdrawOrder(n)
+		}
+		return nil
 	}
 	all, err := FindCommands(t, NodeCommandsQuery, n.ID)
 	if err != nil {

@@ -171,7 +171,7 @@ func (rr *rebootRollout) hasReturned(entry *api.RolloutNode, n *node) bool {
 	case o.ID != "" && !o.Begun:
 		rr.fail(entry, "its reboot could not begin within %v; see muster boot booter ls, and muster machine explain %s",
 			rr.rollout.Deadline(), entry.ID)
-	case n.isReachable():
+	case !n.input.Disconnected:
 		rr.fail(entry, "it did not return within %v, and is still connected from its earlier boot; "+
 			"muster machine logs %s may show what holds up its shutdown", rr.rollout.Deadline(), entry.ID)
 	default:

@@ -251,6 +251,16 @@ func (r *orderRig) backUp() (restore func()) {
 	}
 }
 
+// letAgentAsk lets the agent go on, without a poll, until it has the answer to its request for permission.
+func (r *orderRig) letAgentAsk() {
+	r.isLocked.Store(false)
+	r.isMute.Store(false)
+	testbed.WaitFor(r, "the agent to ask", func() bool {
+		isAccepted := func(report api.OrderReport) bool { return report.Phase == api.OrderAccepted }
+		return !slices.ContainsFunc(r.runner.Reports(), isAccepted)
+	})
+}
+
 // settle completes any reboot that the agent has started, and waits until neither side has an order left.
 func (r *orderRig) settle() {
 	r.Helper()
@@ -298,22 +308,17 @@ func checkWithdrawal(r *orderRig, kind, phase, how, fault string) {
 
 	switch fault {
 	case "answer lost": // the agent does not learn of the withdrawal, and goes on until it asks
-		r.isLocked.Store(false)
-		r.isMute.Store(false)
-		testbed.WaitFor(r, "the agent to ask", func() bool {
-			isAccepted := func(report api.OrderReport) bool { return report.Phase == api.OrderAccepted }
-			return !slices.ContainsFunc(r.runner.Reports(), isAccepted)
-		})
+		r.letAgentAsk()
 	case "agent killed":
 		r.kill()
 		r.reboots.Store(0) // it died just before its reboot command
 		r.startAgent()
 	case "database restored": // the order stands again, but nothing begins before the operator has reviewed it
 		restore()
-		r.isLocked.Store(false)
 		MustSucceed(r, r.plane.Load().Recovery.SaveResumption(ctx, r.now(), Ada))
-		r.tick()
+		r.letAgentAsk()
 		r.withdraw(how, rollout)
+		r.tick()
 		accept := api.AcceptRollbackRequest{Nodes: []string{r.agent.NodeID}, Confirm: []string{"own/" + r.node().Hostname}}
 		MustSucceed(r, r.admin().AcceptRollback(ctx, accept))
 	}

@@ -204,10 +204,7 @@ func (q *exchange) begin() (err error) {
 	if q.request.Missed || q.request.Skipped != nil { // the node may be returning, and need not upload anything
 		p.expectWork()
 	}
-	if len(q.request.Orders) > 0 {
-		p.expectWork()
-	}
-	if q.request.Probed {
+	if q.request.Probed || len(q.request.Orders) > 0 {
 		p.schedulePlan(planSoon)
 	}
 	return nil
