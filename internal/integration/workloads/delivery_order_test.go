@@ -191,7 +191,7 @@ func (r *orderRig) tick() {
 func (r *orderRig) until(what string, done func() bool) {
 	r.Helper()
 	if !testbed.Poll(func() bool { r.tick(); return done() }) {
-		r.Fatalf("timed out waiting for %s; the node is %+v, and the plan says %+v", what, r.node(), r.plane.Load().Planning.LastRun())
+		r.Fatalf("timed out waiting for %s; the commands are %+v, and the plan says %+v", what, r.node().Commands, r.plane.Load().Planning.LastRun())
 	}
 }
 
@@ -256,6 +256,16 @@ func (r *orderRig) backUp() (restore func()) {
 	}
 }
 
+// letAgentAsk lets the agent go on, without a poll, until it has the answer to its request for permission.
+func (r *orderRig) letAgentAsk() {
+	r.isLocked.Store(false)
+	r.isMute.Store(false)
+	testbed.WaitFor(r, "the agent to ask", func() bool {
+		isAccepted := func(report api.OrderReport) bool { return report.Phase == api.OrderAccepted }
+		return !slices.ContainsFunc(r.runner.Reports(), isAccepted)
+	})
+}
+
 // settle completes any reboot that the agent has started, and waits until neither side has an order left.
 func (r *orderRig) settle() {
 	r.Helper()
@@ -268,7 +278,8 @@ func (r *orderRig) settle() {
 			r.boots.Add(1)
 			r.startAgent()
 		}
-		return len(r.node().Commands) == 0 && len(r.runner.Reports()) == 0
+		// An interrupted installation halts its rollout, which keeps the failed order until an operator decides.
+		return !r.hasCommand(func(c api.NodeCommand) bool { return c.Error == "" }) && len(r.runner.Reports()) == 0
 	})
 }
 
@@ -302,23 +313,19 @@ func checkWithdrawal(r *orderRig, kind, phase, how, fault string) {
 
 	switch fault {
 	case "answer lost": // the agent does not learn of the withdrawal, and goes on until it asks
-		r.isLocked.Store(false)
-		r.isMute.Store(false)
-		testbed.WaitFor(r, "the agent to ask", func() bool {
-			isAccepted := func(report api.OrderReport) bool { return report.Phase == api.OrderAccepted }
-			return !slices.ContainsFunc(r.runner.Reports(), isAccepted)
-		})
+		r.letAgentAsk()
 	case "agent killed":
 		r.kill()
 		r.reboots.Store(0) // it died just before its reboot command
 		r.startAgent()
 	case "database restored": // the order stands again, but nothing begins before the operator has reviewed it
 		restore()
-		r.isLocked.Store(false)
-		MustSucceed(r, r.admin().ResumeFromRecovery(ctx))
-		r.tick()
+		MustSucceed(r, r.plane.Load().Recovery.SaveResumption(ctx, r.now(), Ada))
+		r.letAgentAsk()
 		r.withdraw(how, rollout)
-		MustSucceed(r, r.admin().AcceptRollback(ctx, api.AcceptRollbackRequest{Nodes: []string{r.agent.NodeID}}))
+		r.tick()
+		accept := api.AcceptRollbackRequest{Nodes: []string{r.agent.NodeID}, Confirm: []string{"own/" + r.node().Hostname}}
+		MustSucceed(r, r.admin().AcceptRollback(ctx, accept))
 	}
 	r.settle()
 	if got := r.node().Policy; got != api.PolicyInService {
