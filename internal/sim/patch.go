@@ -2,11 +2,13 @@ package sim
 
 import (
 	"cmp"
+	"context"
 	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/turncheck"
 )
 
 // Patch carries out one stage of a patch rollout, as the real package driver does. Only the stage
@@ -67,3 +69,9 @@ func (p *Packages) selectUpdates(i api.Order, d *resource.Declaration, image str
 	plan.Skipped = strings.Join(skipped, ", ")
 	return plan
 }
+
+// CheckBoot implements orderjob.System. A simulated node has no boot loader, fstab or unit files to check.
+func (l *Session) CheckBoot(context.Context, api.Order, *turncheck.Check) {}
+
+// RemoveOldRoots implements orderjob.System. A simulated node keeps no old roots.
+func (l *Session) RemoveOldRoots(api.Order) error { return nil }

@@ -392,8 +392,15 @@ func (z *zfs) RootNames() (names []string, err error) {
 	return names, err
 }
 
-func (z *zfs) removeRoot(name string) error {
-	_, err := z.m.run("zfs", "destroy", api.PoolName+"/"+rootsName+"/"+name)
+func (z *zfs) removeRoot(name string) (err error) {
+	// zfs-fuse 0.7 releases a file system only some time after zfs destroy has unmounted it, and fails until then.
+	const attempts, pause = 20, 500 * time.Millisecond
+	for range attempts {
+		if _, err = z.m.run("zfs", "destroy", api.PoolName+"/"+rootsName+"/"+name); err == nil {
+			return nil
+		}
+		time.Sleep(pause)
+	}
 	return err
 }
 

@@ -27,9 +27,6 @@ func (l *linkedNode) CheckBoot(_ context.Context, o api.Order, c *turncheck.Chec
 	c.FileSystems("LABEL=data /srv ext4 defaults\n", findings, false)
 }
 
-// RemoveOldRoots implements orderjob.System. A simulated node keeps no old roots.
-func (l *linkedNode) RemoveOldRoots(api.Order) error { return nil }
-
 // patch implements orderjob.Func with the node's simulated packages. An installation takes Delays.Packages,
 // and ends with an apply of d, as on a real node.
 func (l *linkedNode) patch(i api.Order, d *resource.Declaration) api.OrderResult {
