@@ -1,8 +1,8 @@
 package api
 
 import (
-	"encoding/hex"
 	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api/resource"
@@ -60,8 +60,7 @@ func (l Leftovers) IsZero() bool { return len(l.Kernels)+len(l.Roots) == 0 }
 func (l Leftovers) Validate() error {
 	isNoPackage := func(name string) bool { return !resource.IsPackageName(name) }
 	isNoRoot := func(name string) bool {
-		sum, err := hex.DecodeString(name)
-		return err != nil || len(sum) != 32
+		return len(name) != 64 || strings.Trim(name, "0123456789abcdef") != ""
 	}
 	switch {
 	case max(len(l.Kernels), len(l.Roots)) > MaxLeftovers:

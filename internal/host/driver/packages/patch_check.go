@@ -65,8 +65,11 @@ func (r *patchRun) completeDownloads() (pending []api.PackageUpdate, out string,
 		return nil, "", err
 	}
 	pending, _, err = r.pendingUpdates()
-	if err != nil || len(pending) == 0 {
+	if err != nil {
 		return nil, "", err
+	}
+	if len(pending) == 0 {
+		return nil, "", nil
 	}
 	out, err = r.run(r.manager, r.command(pending, r.download...))
 	return pending, out, explainPatchFailure("download its updates", err, out)
