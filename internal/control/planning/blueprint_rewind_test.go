@@ -40,7 +40,7 @@ var eventTimes = strings.Fields(`
 Blueprint.CreatedAt BlueprintNode.AddressAt OverlayMember.KeyAt Verification.StartedAt Verification.HealthyAt
 OwnProgress.StartedAt OwnProgress.AppliedAt OwnProgress.HealthyAt OwnProgress.HealthySince
 InputChange.AppliedAt Verification.HealthySince PhaseProgress.BeganAt Flaps.At Evacuation.StartedAt StopCheck.AskedAt Forget.EndedAt Forget.AskedAt
-RolloutNode.StepAt RolloutNode.HealthyAt Rollout.StartedAt Rollout.ProgressAt Rollout.ResumedAt MigrationAttempt.ProgressAt
+RolloutNode.StepAt RolloutNode.HealthyAt NodeCheck.PassedAt Rollout.StartedAt Rollout.ProgressAt Rollout.ResumedAt MigrationAttempt.ProgressAt
 DNSZone.ChangedAt DNSZone.ReconnectedAt Withdrawal.At Withdrawal.ConfirmedAt Withdrawal.IdleAt`)
 
 func TestBlueprintHasOnlyTimesOfEvents(t *testing.T) {
