@@ -196,7 +196,7 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 		}
 		// While no node is being rebooted, the progress can stand still for days, for example outside a
 		// maintenance window. Tell the user what the next node is waiting for.
-		inTurn := slices.ContainsFunc(d.Nodes, func(n api.RolloutNode) bool { return n.Step.InFlight() })
+		inTurn := slices.ContainsFunc(d.Nodes, func(n api.RolloutNode) bool { return n.Step.InFlight() || n.Step == api.RebootPreparing })
 		if reason := nextTurnWait(d); !inTurn && reason != "" {
 			pending += "; " + reason
 		}

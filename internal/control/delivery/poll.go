@@ -251,8 +251,8 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	}
 	a.Probe = q.handle.TakeProbeRequest()
 	hasRequest := a.Probe || len(a.Logs) > 0
-	if hasRequest {
-		a.NextSeconds = 1 // a request for a probe or for logs must not delay the next update
+	if hasRequest || ordersChanged {
+		a.NextSeconds = 1 // a request for a probe or for logs must not delay the next update, nor an order its report
 	}
 	return a, unseen.HasNews() || ordersChanged || hasRequest, nil
 }

@@ -34,10 +34,19 @@ func (rr *rebootRollout) followNodes() {
 	rr.withdrawLateDrains()
 }
 
-// isOverdue reports whether a node has been at its step for longer than the rollout's deadline.
+// isOverdue reports whether a node has been at its step for longer than its deadline.
 // Resuming the rollout restarts that time.
 func (rr *rebootRollout) isOverdue(entry *api.RolloutNode) bool {
-	return rr.hasMissed(entry.StepAt, rr.rollout.Deadline()) && rr.hasMissed(rr.rollout.ResumedAt, rr.rollout.Deadline())
+	return rr.hasMissed(entry.StepAt, rr.deadlineOf(entry)) && rr.hasMissed(rr.rollout.ResumedAt, rr.deadlineOf(entry))
+}
+
+// deadlineOf returns how long a node may stay at its step. A short deadline for a reboot does not apply to its
+// preparation, or else a node that has just died would halt the rollout instead of being deferred.
+func (rr *rebootRollout) deadlineOf(entry *api.RolloutNode) time.Duration {
+	if entry.Step == api.RebootPreparing && !rr.rollout.Patches(*entry) {
+		return max(rr.rollout.Deadline(), api.DefaultRebootDeadline)
+	}
+	return rr.rollout.Deadline()
 }
 
 // followNode moves a node of the rollout through the steps of its turn. n is nil if the node is no

@@ -73,9 +73,9 @@ func (rr *rebootRollout) noteObstacle(entry *api.RolloutNode, o Order, doing str
 	case !rr.isOverdue(entry):
 		rr.wait(entry, orderWaits, entry.Title, doing, o.WaitsFor)
 	case o.Begun:
-		rr.fail(entry, "it has not finished %s within %v, because %s", doing, rr.rollout.Deadline(), reason)
+		rr.fail(entry, "it has not finished %s within %v, because %s", doing, rr.deadlineOf(entry), reason)
 	default:
-		rr.fail(entry, "it had not finished %s within %v, because it waited for %s; its order is withdrawn", doing, rr.rollout.Deadline(), o.WaitsFor)
+		rr.fail(entry, "it had not finished %s within %v, because it waited for %s; its order is withdrawn", doing, rr.deadlineOf(entry), o.WaitsFor)
 	}
 	return true
 }
@@ -89,7 +89,7 @@ func (rr *rebootRollout) awaitResult(entry *api.RolloutNode, n *node, doing stri
 	case rr.noteObstacle(entry, o, doing):
 	case result == nil && rr.isOverdue(entry):
 		rr.fail(entry, "it reported no result within %v, and may still be %s; see muster machine logs %s",
-			rr.rollout.Deadline(), doing, entry.ID)
+			rr.deadlineOf(entry), doing, entry.ID)
 	case result == nil:
 		rr.wait(entry, orderUnderWay, entry.Title, doing)
 	case result.Unsupported:

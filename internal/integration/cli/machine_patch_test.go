@@ -52,6 +52,23 @@ func TestPatch(t *testing.T) {
 	patch("web2 --image simulated-2", `web2 \(\w+\) +done +image simulated-2`)
 }
 
+func TestPatchThatHasBegunIsNotReportedAsUndone(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1, func(c *dev.Config) {
+		c.SecurityUpdates = true
+		c.Delays = func(int) dev.Delays { return dev.Delays{Packages: 1000 * time.Hour} }
+	})
+	f.Succeed("machine patch web1 --yes")
+	id := f.LatestRollout().ID
+	f.Eventually("machine show web1", "and cannot be canceled")
+	for _, command := range []string{"rollout undo " + id + " --yes", "machine uncordon web1"} {
+		output := f.Succeed(command+clitest.Wait, "has begun to install its updates, which can no longer be stopped")
+		if strings.Contains(output, "\ndone") {
+			t.Errorf("muster %s printed %q, want no \"done\"", command, output)
+		}
+	}
+}
+
 func TestPatchHaltsWhileMirrorIsDown(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 1, func(c *dev.Config) { c.SecurityUpdates = true })

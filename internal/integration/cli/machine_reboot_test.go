@@ -97,7 +97,7 @@ func TestUpgradeWaitsForBooters(t *testing.T) {
 	report()
 	f.Succeed("machine reboot web1 --image simulated-2", "the rollout waits until the booters have downloaded")
 	r := f.LatestRollout()
-	f.Succeed("rollout plan", "web1.* cannot reboot yet: booter .* has not staged image simulated-2")
+	f.Eventually("rollout plan", "web1.* cannot reboot yet: booter .* has not staged image simulated-2")
 	f.Succeed("machine ls", `web1 .* in_service .* simulated-1`)
 	report(r.Image.Digest)
 	f.Succeed("rollout status " + r.ID + " --wait --timeout 5m")
