@@ -149,6 +149,7 @@ func Operations() []*Operation {
 		OpLinkErasure,
 		OpLinkBurnIn,
 		OpLinkPatch,
+		OpLinkPermission,
 		OpLinkQuorum,
 		OpLinkPackage,
 		OpLinkPackageFile,

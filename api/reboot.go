@@ -25,6 +25,9 @@ type RebootRequest struct {
 	// reboot, and whose loss a person has accepted; see NodeImpact.Lost. The rollout halts before
 	// it reboots a node that would lose anything else.
 	GiveUp map[string][]string `json:"give_up,omitempty"`
+	// Remove lists, by node ID, the leftovers that the preview has named; see NodeImpact.Leftovers. The rollout
+	// removes nothing else, and keeps whatever a boot has come to need since.
+	Remove map[string]Leftovers `json:"remove,omitempty"`
 }
 
 // A ForceRebootRequest reboots nodes at once, without draining them and regardless of the
@@ -47,16 +50,19 @@ type RebootStep string
 
 const (
 	RebootPending    RebootStep = "pending"
-	RebootPreparing  RebootStep = "preparing" // the node selects and downloads its updates, and is then pending again
-	RebootDraining   RebootStep = "draining"
-	RebootInstalling RebootStep = "installing" // the agent has received the instruction to install the updates
-	RebootRebooting  RebootStep = "rebooting"  // the agent has received the reboot command
+	RebootPreparing  RebootStep = "preparing"  // the node carries out OrderPrepare, and is then pending again
+	RebootDraining   RebootStep = "draining"   // it lasts until the agent has the permission for its order
+	RebootInstalling RebootStep = "installing" // the agent has the permission to install the updates
+	RebootRebooting  RebootStep = "rebooting"  // the agent has the permission to reboot, or has installed updates that need a reboot
 	RebootVerifying  RebootStep = "verifying"  // the node has returned with the expected image
 	RebootDone       RebootStep = "done"
 	RebootUnchanged  RebootStep = "unchanged" // the node already ran the image, or had the updates
 	RebootSkipped    RebootStep = "skipped"   // an operator removed the node or canceled its drain
 	RebootFailed     RebootStep = "failed"
 )
+
+// AwaitsTurn reports whether the turn of a node at this step has yet to begin.
+func (s RebootStep) AwaitsTurn() bool { return s == RebootPending || s == RebootPreparing }
 
 // InFlight reports whether a node at this step uses the disruption budget.
 func (s RebootStep) InFlight() bool {
@@ -103,7 +109,7 @@ type RolloutNode struct {
 	Title  string     `json:"node"` // human-readable
 	Step   RebootStep `json:"step"`
 	StepAt time.Time  `json:"step_at,omitzero"`
-	// Reason is why the node failed, was skipped or is deferred.
+	// Reason is why the node failed, was skipped or is deferred, or what its agent waits for.
 	Reason string `json:"reason,omitempty"`
 	// Deferral is set while the rollout postpones a pending node. Reason then describes the
 	// deferral.
@@ -116,6 +122,9 @@ type RolloutNode struct {
 	// is zero if the rollout is itself a rollback.
 	Image    ImageRef `json:"image,omitzero"`
 	Previous ImageRef `json:"previous_image,omitzero"`
+	// Order is the node's latest order. Prepared is set once its OrderPrepare has succeeded.
+	Order    NodeOrder `json:"order,omitzero"`
+	Prepared bool      `json:"prepared,omitempty"`
 	// Patch is the progress of the node's package updates. It is zero unless Rollout.Patches is
 	// true for the node.
 	Patch NodePatch `json:"patch,omitzero"`
@@ -140,6 +149,10 @@ type RolloutNode struct {
 	// must not be modified.
 	Difference []string `json:"difference,omitempty"`
 	GivenUp    []string `json:"given_up,omitempty"`
+	// Check is the node's latest check. If the node has failed it, Difference names the unmet requirements.
+	Check NodeCheck `json:"check,omitzero"`
+	// Remove names the leftovers that the node's turn removes.
+	Remove Leftovers `json:"remove,omitzero"`
 	// FailedUnits names the units whose logs explain why the node failed its verification. They are among
 	// Difference, or are needed by a unit in it.
 	FailedUnits []string `json:"failed_units,omitempty"`

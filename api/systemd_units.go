@@ -28,6 +28,8 @@ type Services struct {
 	Installed []string `json:"installed,omitempty"`
 	// Declared has the units that the node's current declaration says must be running.
 	Declared []string `json:"declared,omitempty"`
+	// Leftovers is part of this report because the preview of a reboot or patch asks for a fresh one.
+	Leftovers Leftovers `json:"leftovers,omitzero"`
 	// Interfaces has the network interfaces that have a carrier, and an address or a bond or bridge. It leaves out
 	// those that come and go with workloads. An agent of version 0.1.0 reports none.
 	Interfaces []NetworkInterface `json:"interfaces,omitempty"`

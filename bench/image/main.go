@@ -6,6 +6,7 @@
 package main
 
 import (
+	"context"
 	"crypto/sha256"
 	"errors"
 	"flag"
@@ -78,7 +79,7 @@ func runWriter(url, sum, path string, size int64) error {
 	if err != nil {
 		return err
 	}
-	open := func() (io.ReadCloser, error) { return diskimage.Download(url, time.Minute), nil }
+	open := func() (io.ReadCloser, error) { return diskimage.Download(context.Background(), url, time.Minute), nil }
 	image := diskimage.Image{Open: open, SHA256: sum, RawSize: size, SectorSize: 512}
 	if _, err = diskimage.Write(disk, size+api.InstallOverhead, image, seed, func(int64) {}); err != nil {
 		return err

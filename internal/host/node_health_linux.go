@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/host/driver/packages"
 	"muster.internal/internal/host/driver/systemd"
 	"muster.internal/internal/host/network"
 	"muster.internal/internal/host/nodeclient"
@@ -39,6 +40,9 @@ type serviceWatch struct {
 	declared   map[string]bool        // the declared units, and whether each is kept running
 	dueAt      time.Duration          // time since boot of the next reading
 	interfaces []api.NetworkInterface // as last reported
+
+	oldKernels packages.OldKernels
+	oldRoots   *[]string // nil until they have been read; only a boot adds one
 }
 
 func (n *linuxNode) Services() *api.Services {
@@ -53,5 +57,6 @@ func (n *linuxNode) Services() *api.Services {
 	}
 	services := systemd.Survey(n.ctx, n.services.declared)
 	services.Interfaces = interfaces
+	services.Leftovers = n.findLeftovers()
 	return &services
 }

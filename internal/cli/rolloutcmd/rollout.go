@@ -195,6 +195,7 @@ func printRolloutDetail(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdu
 	} else {
 		printRebootNodes(a, w, d.Nodes)
 	}
+	printChecks(a, w, d.Nodes)
 	if len(d.Next)+len(d.Waits)+len(d.Refused) > 0 {
 		fmt.Fprintln(w)
 		a.PrintPlanReport(w, api.PlanReport{Done: d.Next, Waits: d.Waits, Refused: d.Refused})
@@ -265,8 +266,8 @@ again if the failure persists. For a completed rollout, try again on the nodes t
 got its version later and reverted it. For a completed rollback of a secret, label,
 value or list, try the new one again.
 
---confirm gives up the services that a halted reboot or patch has named, on
-that node only. The reason of the halt has the code.
+--confirm accepts the lost services or unmet requirements that a halted reboot or
+patch has named, on that node only. The reason of the halt has the code.
 
 --ignore-windows lets a rollout of reboots or patches go on outside the maintenance
 windows, within the rest of the budget. It needs --reason.
@@ -322,7 +323,7 @@ impact and asks first. To end either override, pause the rollout and resume it.`
 		}),
 	}
 	c.Flags().BoolVar(&req.Force, "force", false, "ignore the disruption budget, the batch size and failures")
-	c.Flags().StringSliceVar(&req.AcceptDifferences, "confirm", nil, "give up the services that the halt named with this `code` (repeatable)")
+	c.Flags().StringSliceVar(&req.AcceptDifferences, "confirm", nil, "accept what the halt named with this `code` (repeatable)")
 	c.Flags().BoolVar(&req.IgnoreWindows, "ignore-windows", false, "do not wait for a maintenance window")
 	c.Flags().StringVar(&req.Reason, "reason", "", optionalReasonUsage+" (required with an override)")
 	return c
@@ -346,7 +347,8 @@ one. The new one stays set, and "muster status" shows that it is not in effect.
 
 Undoing a change of a node's own resources declares those that were last verified.
 Undoing an image upgrade reboots the upgraded nodes into their previous images. Undoing
-a plain reboot or a patch cancels the turns that have not begun. Updates stay installed.`,
+a plain reboot or a patch withdraws it from every node that has not yet started its package
+manager or its reboot, and names the others. Updates stay installed.`,
 		Example: `  muster rollout undo web --dry-run
   muster rollout undo web --wait`,
 		Annotations: trait.Set(trait.Async | trait.ImpactChecked | trait.Disruptive),
@@ -378,7 +380,7 @@ a plain reboot or a patch cancels the turns that have not begun. Updates stay in
 			if r.Kind == api.RolloutOwn {
 				restored = WaitForOwnResources(a, f, r.Own.NodeID)
 			}
-			return a.PrintResultAndWait(c.Context(), r, restored, func(w io.Writer) {
+			return a.PrintCancellationAndWait(c.Context(), r, r.Unstoppable, restored, func(w io.Writer) {
 				fmt.Fprintf(w, "the %s is being undone\n", display.Clean(r.Title()))
 				if r.Kind == api.RolloutModule {
 					fmt.Fprintf(w, "%s returns to version %d\n", display.Clean(r.Module), r.From.Version)
@@ -414,6 +416,24 @@ func printRebootNodes(a *cmdutil.App, w io.Writer, all []api.RolloutNode) {
 		return []any{n.Title, n.Step, n.Image.Name, n.Previous.Name, cmdutil.Plain(n.Reason)}
 	})
 	printRolloutTable(a, w, []string{"NODE", "STEP", "IMAGE", "PREVIOUS", "REASON"}, rows)
+}
+
+// printChecks prints the requirements of each node that has not passed its check, and what the checks left open.
+func printChecks(a *cmdutil.App, w io.Writer, nodes []api.RolloutNode) {
+	var rows [][]any
+	for _, n := range nodes {
+		if len(n.Check.Unmet) == 0 {
+			continue
+		}
+		for _, r := range n.Check.Requirements {
+			rows = append(rows, []any{n.Title, display.RequirementName(r.Name), display.RequirementState(r.State)})
+		}
+	}
+	printRolloutTable(a, w, []string{"NODE", "REQUIREMENT", "STATE"}, rows)
+	notes := explain.CheckNotes(nodes)
+	for _, note := range notes[:min(len(notes), cmdutil.MaxRows)] {
+		a.Warn(w, "%s", note)
+	}
 }
 
 // printPatch prints the nodes of a patch rollout, starting with those that need attention. It then prints

@@ -6,7 +6,7 @@ import (
 	"muster.internal/api"
 )
 
-// RequirementName returns the name of a requirement of an installation, in words.
+// RequirementName returns the name of a requirement, in words.
 func RequirementName(name api.RequirementName) string {
 	return strings.NewReplacer("_", " ", "nic", "NIC").Replace(string(name))
 }
@@ -33,4 +33,12 @@ func RequirementNotes(all api.Requirements) (notes []string) {
 		}
 	}
 	return notes
+}
+
+// RequirementFaults returns the reasons why requirements are not met.
+func RequirementFaults(all api.Requirements) (faults []string) {
+	for _, r := range all {
+		faults = append(faults, r.Faults...)
+	}
+	return faults
 }

@@ -2,9 +2,12 @@ package explain
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 // RolloutChange describes what a rollout changes, such as "version 1 to 2".
@@ -62,13 +65,13 @@ func UnlabeledNodes(nodes []api.Node, label string) string {
 }
 
 // PatchOutcome describes what a patch rollout does or did on a node, such as "3 updates; reboot: REASON".
-// It is empty until the node has completed the first step of the patch, api.PatchPrepare.
+// It is empty until the node has completed the first step of the patch, api.OrderPrepare.
 func PatchOutcome(n api.RolloutNode) string {
 	p := n.Patch
 	switch {
 	case n.Image.Name != "":
 		return "image " + n.Image.Name
-	case p.Sources == "": // the node has not completed api.PatchPrepare
+	case p.Sources == "": // the node has not completed api.OrderPrepare
 		return ""
 	}
 	parts := []string{api.Count(p.Updates, "update")}
@@ -82,4 +85,22 @@ func PatchOutcome(n api.RolloutNode) string {
 		parts = append(parts, "skipped: "+p.Skipped)
 	}
 	return strings.Join(parts, "; ")
+}
+
+// CheckNotes returns one line for each thing that the nodes' checks have left unchecked, with the nodes to which it
+// applies. A fault needs no line, because it is the reason why its node has failed.
+func CheckNotes(nodes []api.RolloutNode) (lines []string) {
+	titles := map[string][]string{}
+	for _, n := range nodes {
+		for _, r := range n.Check.Requirements {
+			r.Faults = nil
+			for _, note := range display.RequirementNotes(api.Requirements{r}) {
+				titles[note] = append(titles[note], n.Title)
+			}
+		}
+	}
+	for _, note := range slices.Sorted(maps.Keys(titles)) {
+		lines = append(lines, api.JoinNames(titles[note])+": "+note)
+	}
+	return lines
 }

@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -34,6 +35,7 @@ type Services struct {
 	Reported  bool     // the agent has reported its services
 	Unchecked string   // why it could not list them, or ""
 	Losses    []string // the workloads that a reboot would stop for good; see api.Services.Losses
+	Leftovers api.Leftovers
 	// Interfaces is from the latest report. It shows where an address has gone that another node has lost.
 	Interfaces []api.NetworkInterface
 	// Before is the report from when a rollout began to reboot or patch the node, and Now is the latest
@@ -81,7 +83,7 @@ func (rr *rebootRollout) acceptAdvice(entry *api.RolloutNode) string {
 }
 
 // reportSkippedNodes adds an item to the fleet status for each node that a recurring patch has skipped
-// to protect its workloads.
+// to protect its workloads, or because it did not pass its check.
 func (p *plan) reportSkippedNodes(r *api.Rollout) {
 	if !r.Recurring {
 		return
@@ -89,7 +91,7 @@ func (p *plan) reportSkippedNodes(r *api.Rollout) {
 	for _, entry := range r.Nodes {
 		if entry.Step == api.RebootSkipped && len(entry.Difference) > 0 && p.findNode(entry.ID) != nil {
 			p.reportAdvice(subject{node: entry.ID}, api.AttentionSecurityUpdates, "machine patch "+entry.ID,
-				nodeSkippedByPatch, describeLosses(entry.Difference))
+				nodeSkippedByPatch, entry.Reason)
 		}
 	}
 }
@@ -97,16 +99,16 @@ func (p *plan) reportSkippedNodes(r *api.Rollout) {
 // retry gives a failed node another attempt, because its rollout was resumed. If the node failed only
 // because some services did not come back, those are checked again without another reboot. n may be nil.
 func (rr *rebootRollout) retry(entry *api.RolloutNode, n *node) {
-	hasItsImage := n != nil && (entry.Image.Digest == "" || entry.Image.Digest == n.input.Boot.Running.Digest)
-	if len(entry.Difference) > 0 && hasItsImage {
+	hasLostServices := len(entry.Difference) > 0 && len(entry.Check.Unmet) == 0
+	if hasLostServices && n != nil && runsWantedImage(entry, &n.input.Boot) {
 		rr.setStep(entry, api.RebootVerifying, "")
 		return
 	}
-	if rr.isLateReboot(entry, n) { // a new turn would reboot the node twice
-		rr.setStep(entry, api.RebootRebooting, "")
-		return
+	step := rr.resumedStep(entry, n)
+	if step == "" && entry.Order.Stage != api.OrderInstall { // an installation may be half done, so its node stays drained
+		entry.Order.Stage = ""
 	}
-	rr.setStep(entry, api.RebootPending, "")
+	rr.setStepWithOrder(entry, cmp.Or(step, api.RebootPending), "")
 }
 
 // A serviceVerdict is the result of comparing a node's services with those that ran before a rollout

@@ -161,7 +161,7 @@ func TestRecurringPatchLeavesANodeAloneUnlessItDeclinesTheReboot(t *testing.T) {
 		r.Recurring, r.Patch = true, &api.Patch{NoReboot: noReboot}
 		p.expect(api.RolloutProgressing, "preparing preparing")
 		p.node("n1").Boot.Services.Losses = []string{"manual.service"}
-		p.answer(api.PatchPrepare, hasUpdates, "n1", "n2")
+		p.answer(api.OrderPrepare, hasUpdates, "n1", "n2")
 		p.expect(api.RolloutProgressing, want)
 		isAdvice := func(l api.PlanLine) bool {
 			return l.Attention != "" && strings.Contains(l.Text, "stop manual.service for good")
@@ -184,6 +184,7 @@ func TestHaltForLossesWithdrawsTheTurnsOfTheSamePlan(t *testing.T) {
 	u := newUpgrade(t, 2, eachNode)
 	u.target.Rollouts[len(u.target.Rollouts)-1].Forced = true // there is no canary
 	u.node("n2").Boot.Services.Losses = []string{"vm:foreign"}
+	u.skipPreparation()
 	u.plan()
 	if r := u.rollout(); r.State != api.RolloutHalted || r.Nodes[0].Step != api.RebootPending {
 		t.Errorf("rollout is %s with %+v", r.State, r.Nodes)

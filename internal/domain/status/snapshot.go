@@ -180,7 +180,7 @@ func newFleetFacts(in Fleet) *fleetFacts {
 			f.awaitsRelease[l.Node] = true
 		} else if f.waits[l.Node].Text == "" || awaitsTurn[l.Node] {
 			f.waits[l.Node] = l
-			awaitsTurn[l.Node] = f.turnOf(l) == api.RebootPending
+			awaitsTurn[l.Node] = f.turnOf(l).AwaitsTurn()
 		}
 	}
 	f.longWaits = f.findLongWaits()
@@ -236,7 +236,7 @@ func (f *fleetFacts) complete(e *entry, s *server) *entry {
 		running := valueOrZero(s.node.Link).Image.Digest
 		assigned := valueOrZero(cmp.Or(s.boot.AssignedImage, s.registration.AssignedImage)).Digest
 		e.imageDigests = [2]string{running, assigned}
-		e.setSoftware(f.Nodes[e.NodeID].Software)
+		e.setSoftware(f.Nodes[e.NodeID].Software.InBoot(valueOrZero(s.node.Link).BootID))
 		e.OS = f.Nodes[e.NodeID].OS
 		if e.Connected {
 			e.Load, e.HealthyPlacements = f.Nodes[e.NodeID].Load, h.Healthy

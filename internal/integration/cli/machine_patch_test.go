@@ -52,6 +52,23 @@ func TestPatch(t *testing.T) {
 	patch("web2 --image simulated-2", `web2 \(\w+\) +done +image simulated-2`)
 }
 
+func TestPatchThatHasBegunIsNotReportedAsUndone(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1, func(c *dev.Config) {
+		c.SecurityUpdates = true
+		c.Delays = func(int) dev.Delays { return dev.Delays{Packages: 1000 * time.Hour} }
+	})
+	f.Succeed("machine patch web1 --yes")
+	id := f.LatestRollout().ID
+	f.Eventually("machine show web1", "and cannot be canceled")
+	for _, command := range []string{"rollout undo " + id + " --yes", "machine uncordon web1"} {
+		output := f.Succeed(command+clitest.Wait, "has begun to install its updates, which can no longer be stopped")
+		if strings.Contains(output, "\ndone") {
+			t.Errorf("muster %s printed %q, want no \"done\"", command, output)
+		}
+	}
+}
+
 func TestPatchHaltsWhileMirrorIsDown(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 1, func(c *dev.Config) { c.SecurityUpdates = true })
@@ -63,6 +80,69 @@ func TestPatchHaltsWhileMirrorIsDown(t *testing.T) {
 	id := f.LatestRollout().ID
 	f.Succeed("rollout resume " + id + clitest.Wait)
 	f.Succeed("rollout status "+id, `web1 \(\w+\) +done`)
+}
+
+func TestUnmetRequirementHaltsUntilItIsRepairedOrAccepted(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1, func(c *dev.Config) { c.SecurityUpdates = true })
+	const fault = "/etc/fstab requires LABEL=data for /srv"
+	bootID := func() string {
+		t.Helper()
+		n, err := find.Node(t.Context(), f.Client(), "web1")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return n.Link.BootID
+	}
+	entry := func() api.RolloutNode {
+		t.Helper()
+		d, err := f.Client().Rollout(t.Context(), f.LatestRollout().ID)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return d.Nodes[0]
+	}
+	// halt runs a command that must halt without a reboot, and returns the command that resumes its rollout.
+	halt := func(command, want string) (resume, code string) {
+		t.Helper()
+		before := bootID()
+		f.Expect(1, "", command+clitest.Wait, want+": "+fault)
+		r := f.LatestRollout()
+		code = entry().DifferenceCode()
+		f.Expect(1, "", "rollout status "+r.ID, `file systems +not met`, "--confirm "+code)
+		f.Eventually("machine ls", "web1 .*in_service")
+		if after := bootID(); after != before {
+			t.Fatalf("%s: got the boot %s, want the node to stay in %s", command, after, before)
+		}
+		return "rollout resume " + r.ID, code
+	}
+	expectReboot := func(command string) {
+		t.Helper()
+		before := bootID()
+		f.Succeed(command + clitest.Wait)
+		if bootID() == before {
+			t.Fatalf("%s did not reboot the node", command)
+		}
+	}
+
+	f.WriteFile("dev/missing-disk", "")
+	resume, code := halt("machine reboot web1 --yes", "before its turn")
+	if got := entry(); got.BootID != "" {
+		t.Errorf("got %+v, want a node whose drain has not begun", got)
+	}
+	halt(resume, "before its turn")
+	expectReboot(resume + " --confirm " + code)
+	expectReboot("machine reboot web1 --now --yes --reason emergency")
+
+	// The disk disappears only after the first check.
+	f.WriteFile("dev/missing-disk", string(api.OrderReboot))
+	resume, code = halt("machine patch web1 --yes", "before its reboot")
+	expectReboot(resume + " --confirm " + code)
+	resume, _ = halt("machine reboot web1 --image simulated-2 --yes", "before its reboot")
+	if err := os.Remove(filepath.Join(f.Dir, "dev/missing-disk")); err != nil {
+		t.Fatal(err)
+	}
+	expectReboot(resume)
 }
 
 func TestPatchOutsideWindow(t *testing.T) {

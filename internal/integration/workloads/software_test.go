@@ -1,6 +1,7 @@
 package workloads_test
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -152,6 +153,55 @@ func TestQueriesAndStatus(t *testing.T) {
 			if len(items) != 1 || !strings.Contains(ToJSON(p, items), want) {
 				p.Errorf("%s: got %+v, want one item with %q", kind, items, want)
 			}
+		}
+	})
+}
+
+func TestSoftwareFromAnEarlierBootIsUnknown(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx, h := p.Context(), p.NewAgent(1)
+		h.MustPoll(p, 0) // its boot ID is "b"
+		for _, tt := range []struct{ readIn, property string }{{"b", "yes"}, {"a", "unknown"}} {
+			report := withLibrary("1:3.0.9", fix)
+			report.BootID = tt.readIn
+			p.OK(ErrorOf(h.Client.LinkSoftware(ctx, report)))
+			got := Must[api.NodeSoftware](p)(p.Admin.NodeSoftware(ctx, h.Node))
+			if isKnown := tt.property == "yes"; got.UpdatesChecked != isKnown || len(got.Updates) > 0 != isKnown {
+				p.Errorf("read in boot %s: got %+v, want its updates to be known: %v", tt.readIn, got, isKnown)
+			}
+			selector := "security_updates=" + tt.property
+			if page := Must[api.Page[api.NodeSoftware]](p)(p.Admin.FleetSoftware(ctx, api.SoftwareFilter{Selector: selector})); len(page.Items) != 1 {
+				p.Errorf("read in boot %s: %s selects %d nodes, want 1", tt.readIn, selector, len(page.Items))
+			}
+			if page, err := p.Admin.MachineViews(ctx, api.MachineViewFilter{Selector: selector}); err != nil || page.Total != 1 {
+				p.Errorf("read in boot %s: %s selects %d machines (error %v), want 1", tt.readIn, selector, page.Total, err)
+			}
+		}
+	})
+}
+
+func TestPreviewNamesTheLeftoversThatTheRolloutRemoves(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx, h := p.Context(), p.NewAgent(1)
+		h.EnterService(p)
+		kernels := []string{"linux-image-6.1.0-1-amd64"}
+		reported := api.Leftovers{Kernels: kernels, Roots: []string{strings.Repeat("a", 64)}}
+		p.OK(h.Client.LinkServices(ctx, api.Services{Leftovers: reported}))
+		p.OK(ErrorOf(h.Client.LinkSoftware(ctx, withLibrary("1")))) // the rollout may find updates that it has not reported
+
+		request := api.PatchRequest{NodeIDs: []string{h.Node}}
+		patch := func(ctx context.Context) error { return ErrorOf(p.Admin.PatchNodes(ctx, request)) }
+		preview := Must[api.DryRunResult](p)(p.Admin.DryRun(ctx, api.DryRunRequest{Requests: Must[[]api.Request](p)(api.Record(ctx, patch))}))
+		if diff := cmp.Diff(map[string]api.Leftovers{h.Node: {Kernels: kernels}}, preview.Impact.Leftovers()); diff != "" {
+			p.Errorf("the preview names other leftovers (-want +got):\n%s", diff)
+		}
+
+		request.Remove = map[string]api.Leftovers{h.Node: {Roots: []string{"../var"}}}
+		p.WantProblem(patch(ctx), api.CodeInvalid)
+		request.Remove = map[string]api.Leftovers{h.Node: reported}
+		r := Must[api.Rollout](p)(p.Admin.PatchNodes(ctx, request))
+		if diff := cmp.Diff(api.Leftovers{Kernels: kernels}, r.Order(r.Nodes[0]).Remove); diff != "" {
+			p.Errorf("a patch without an image removes other leftovers (-want +got):\n%s", diff)
 		}
 	})
 }

@@ -34,23 +34,26 @@ func (w *simulation) patchNodes(names []string, p api.Patch) error {
 // with an installation.
 const installTime = 30 * time.Second
 
-// patch implements patchjob.Func. Like the real one, it has the agent apply its declaration after an
+// patch implements orderjob.Func. Like the real one, it has the agent apply its declaration after an
 // installation, and report the machine's packages afterward.
-func (m *machine) patch(i api.PatchInstruction, d *resource.Declaration) api.PatchResult {
+func (m *machine) patch(i api.Order, d *resource.Declaration) api.OrderResult {
 	if m.node.Packages == nil {
 		m.offerUpdates()
 	}
-	if i.Stage == api.PatchInstall {
+	if i.Stage == api.OrderInstall {
+		if err := m.beginInstallation(); err != nil {
+			return api.OrderResult{Error: err.Error()}
+		}
 		m.install()
 	}
 	m.w.invariants.noteActivity(m.w)
 	result := m.node.Packages.Patch(i, d, "")
-	if i.Stage != api.PatchInstall || d == nil {
+	if i.Stage != api.OrderInstall || d == nil {
 		m.wake()
 		return result
 	}
-	if _, err := m.patches.AwaitApply(); err != nil {
-		return api.PatchResult{Error: err.Error()}
+	if _, err := m.orders.AwaitApply(); err != nil {
+		return api.OrderResult{Error: err.Error()}
 	}
 	return result
 }
@@ -67,13 +70,6 @@ func (m *machine) install() {
 	m.installing = true
 	defer func() { m.installing = false }() // deferred, because a simulated power cut makes Sleep panic
 	m.w.must(m.kernel.Sleep(m.w.ctx, installTime))
-}
-
-func (s monitoredSession) RebootObstacle() string {
-	if s.m.installing {
-		return "the package manager"
-	}
-	return ""
 }
 
 func (s monitoredSession) TakeTrigger() (trigger string) {

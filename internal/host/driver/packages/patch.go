@@ -20,7 +20,7 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// This file carries out the control plane's instructions to update packages. The first stage saves a plan,
+// This file carries out the control plane's orders to update packages. The first stage saves a plan,
 // with private copies of the package lists and of the packages. Later changes on the distribution's
 // package mirror therefore do not affect what is installed.
 
@@ -42,17 +42,18 @@ type patchPlan struct {
 	Finished  bool     `json:"finished,omitempty"` // the installation has succeeded
 }
 
-// A patchRun carries out one patch instruction, which is one stage of a rollout on this machine.
+// A patchRun carries out one order, which is one stage of a rollout on this machine.
 type patchRun struct {
 	*Driver
 	*patcher
-	api.PatchInstruction
+	api.Order
 	manager     *manager
 	declaration *resource.Declaration
 	dir         string // holds the plan, and the private copies of the package lists and packages
 	// kept maps the name of each package that the patch must not change to the reason.
-	kept map[string]string
-	plan patchPlan // zero until it is prepared
+	kept     map[string]string
+	plan     patchPlan // zero until it is prepared
+	hasBegun bool      // begin has succeeded
 }
 
 // An unsupportedError says why a machine cannot be patched as asked. Trying again does not help.
@@ -64,38 +65,38 @@ func (p *Driver) StopWith(ctx context.Context) *Driver {
 	return p
 }
 
-// Patch carries out the instruction i, which must be valid. d is the machine's declaration, or nil.
+// Patch carries out the order i, which must be valid. d is the machine's declaration, or nil.
 // image is the name of the image with which muster booted the machine, or "". Updating a package
 // does not make it a resource that the agent manages.
-func (p *Driver) Patch(i api.PatchInstruction, d *resource.Declaration, image string) (result api.PatchResult) {
+func (p *Driver) Patch(i api.Order, d *resource.Declaration, image string) (result api.OrderResult) {
 	m, _ := p.findManager() // a machine without a supported manager has no patcher either
 	if patchers[p.name] == nil {
-		return api.PatchResult{Error: "it has neither apt nor dnf", Unsupported: true}
+		return api.OrderResult{Error: "it has neither apt nor dnf", Unsupported: true}
 	}
 	if p.wait != 0 { // 0 means that this driver must never wait for the package manager's lock
 		p.wait = patchLockWait
 	}
 	p.image = image
 	d = cmp.Or(d, new(resource.Declaration))
-	r := &patchRun{Driver: p, patcher: patchers[p.name], PatchInstruction: i, manager: m, declaration: d, kept: keptPackages(d)}
+	r := &patchRun{Driver: p, patcher: patchers[p.name], Order: i, manager: m, declaration: d, kept: keptPackages(d)}
 	r.dir = filepath.Join(p.root, r.patcher.dir)
 	r.plan = r.loadPlan()
 
 	var err error
 	switch i.Stage {
-	case api.PatchPrepare:
+	case api.OrderPrepare:
 		result.NeedsTurn, err = r.prepare()
-	case api.PatchInstall:
-		err = r.install()
-		if err == nil {
-			err = r.checkInitramfs(runningKernel())
+		if err == nil && result.NeedsTurn {
+			result.Check = r.check()
 		}
+	case api.OrderInstall:
+		err = r.install()
 		result.Reboot = r.dueReboot()
-	case api.PatchVerify:
+	case api.OrderVerify:
 		err = r.verifyReboot()
 	}
 	if err != nil {
-		return api.PatchResult{Error: err.Error(), Unsupported: errors.As(err, new(unsupportedError))}
+		return api.OrderResult{Error: err.Error(), Unsupported: errors.As(err, new(unsupportedError))}
 	}
 
 	result.Sources = r.plan.Sources
@@ -149,6 +150,9 @@ func (r *patchRun) loadPlan() (plan patchPlan) {
 }
 
 func (r *patchRun) savePlan() error {
+	if r.abandoned != nil && r.abandoned.Err() != nil {
+		return r.abandoned.Err() // a command that was killed may have left the plan incomplete
+	}
 	text, err := json.Marshal(r.plan)
 	if err == nil {
 		err = atomicfile.Replace(r.planFile(), text, 0o644)
@@ -239,7 +243,7 @@ func (r *patchRun) makePlan() (err error) {
 }
 
 // identifySources returns a text that identifies the machine's distribution, architecture and set of
-// repositories, for api.PatchResult.Sources. Machines that differ only in their mirror get the same text.
+// repositories, for api.OrderResult.Sources. Machines that differ only in their mirror get the same text.
 func (r *patchRun) identifySources(s api.Software) (string, error) {
 	var sources []string
 	err := r.query(r.manager, r.listSources, " ", func(f []string) { sources = append(sources, f[0]) })
@@ -248,7 +252,7 @@ func (r *patchRun) identifySources(s api.Software) (string, error) {
 	return fmt.Sprintf("%.20s-%.20s-%.10s-%x", s.OS, s.OSVersion, s.Arch, sum[:4]), err
 }
 
-// selectUpdates adds the updates that the instruction selects to the plan.
+// selectUpdates adds the updates that the order selects to the plan.
 func (r *patchRun) selectUpdates(s api.Software) error {
 	if !r.All && len(r.Packages) == 0 && !s.SecuritySource {
 		return unsupportedError{errors.New("none of its package sources marks security updates; add such a source, or install all updates")}
@@ -343,8 +347,11 @@ func (r *patchRun) install() error {
 		return err
 	}
 	if r.plan.Finished {
-		// The updates are installed already. The instruction is repeated because its result was lost,
+		// The updates are installed already. The order is repeated because its result was lost,
 		// or because the rollout has come back to this node.
+		if err := r.begin(); err != nil {
+			return err
+		}
 		return r.finish()
 	}
 	if r.plan.Rollout == "" {
@@ -356,6 +363,12 @@ func (r *patchRun) install() error {
 		return err
 	}
 	if err := r.adjustPlan(); err != nil {
+		return err
+	}
+	if err := r.begin(); err != nil {
+		return err
+	}
+	if err := r.removeOldKernels(); err != nil {
 		return err
 	}
 	pending, before, err := r.pendingUpdates()
@@ -539,7 +552,7 @@ const (
 )
 
 func fullDiskError(operation string) error {
-	return fmt.Errorf("it cannot %s because a disk is full; free some space in /var, /usr or /boot, where old kernels stay until you remove them", operation)
+	return fmt.Errorf("it cannot %s because a disk is full; free some space in /var, /usr or /boot", operation)
 }
 
 // lackedSpace reports whether a command with the output out, or a file operation, failed for lack of space.

@@ -33,6 +33,9 @@ func checkDpkg(r *patchRun) error {
 // repairDpkg completes an interrupted run of dpkg. If packages stay unfinished, resuming the rollout
 // would fail again, so the error names those packages and the command that an operator must run.
 func (r *patchRun) repairDpkg() error {
+	if err := r.begin(); err != nil {
+		return err
+	}
 	out, failure := r.runScripts(r.manager.repair)
 	// Reinstall the packages that are still unfinished, first in the same version. If that version is
 	// gone from the mirror or fails again, try the newest version.
@@ -119,7 +122,7 @@ func (r *patchRun) plannedForRepair() ([]api.PackageUpdate, error) {
 
 // repairAdvice returns what a person can do about the packages that repairDpkg has left unfinished.
 func repairAdvice(unfinished []dpkgRecord) string {
-	// A patch never removes a package, so a person must complete an interrupted removal.
+	// A patch removes nothing but the old kernels that it was given, so a person must complete an interrupted removal.
 	if i := slices.IndexFunc(unfinished, dpkgRecord.isBeingRemoved); i >= 0 {
 		return "complete its removal with dpkg --remove --force-remove-reinstreq " + unfinished[i].name
 	}

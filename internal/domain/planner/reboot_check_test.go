@@ -1,0 +1,68 @@
+package planner_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+var failedCheck = api.OrderResult{Error: "it did not pass its check", Check: api.TurnCheck{
+	Requirements: api.Requirements{{Name: api.RequireRoom, State: api.RequirementNotMet, Faults: []string{"/boot is full"}}},
+	Unmet:        []string{"room:/boot"},
+}}
+
+func TestTurnNeedsARecentCheckFromTheCurrentBoot(t *testing.T) {
+	for name, tt := range map[string]struct {
+		happen        func(upgrade)
+		wantsNewCheck bool
+	}{
+		"nothing happens":  {func(upgrade) {}, false},
+		"time passes":      {func(u upgrade) { u.settle(15 * time.Minute) }, true},
+		"the node reboots": {func(u upgrade) { u.node("n2").Boot.ID = "another" }, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			u := newUpgrade(t, 2, eachNode)
+			u.expect(api.RolloutProgressing, "rebooting pending")
+			first := u.rollout().Nodes[1].Check.PassedAt
+			tt.happen(u)
+			u.boot("n1", newImage)
+			u.settle(time.Minute)
+			u.expect(api.RolloutProgressing, "done rebooting")
+			if got := u.rollout().Nodes[1].Check.PassedAt.After(first); got != tt.wantsNewCheck {
+				t.Errorf("the node checked again: %v, want %v", got, tt.wantsNewCheck)
+			}
+		})
+	}
+}
+
+func TestPatchChecksAgainOnceItsVersionsAreChosen(t *testing.T) {
+	p := newPatching(t, 1, eachNode)
+	p.settle(time.Minute)
+	p.answer(api.OrderPrepare, hasUpdates, "n1")
+	first := p.rollout().Nodes[0].Order.ID
+	for range 10 {
+		if p.advance(time.Second); p.rollout().Nodes[0].Order.ID != first {
+			break
+		}
+	}
+	p.syncOrder(p.rollout().Nodes[0])
+	p.answer(api.OrderPrepare, failedCheck, "n1")
+	p.expect(api.RolloutHalted, "failed")
+	p.expectReport("before its turn: /boot is full; to accept that")
+}
+
+func TestRecurringPatchRemovesReportedKernelsAndSkipsAFailedCheck(t *testing.T) {
+	p := newPatching(t, 2, eachNode)
+	p.target.Rollouts[len(p.target.Rollouts)-1].Recurring = true
+	old := []string{"linux-image-6.1.0-1-amd64"}
+	p.node("n2").Boot.Services.Leftovers.Kernels = old
+	p.settle(time.Minute)
+	p.answer(api.OrderPrepare, failedCheck, "n1")
+	p.answer(api.OrderPrepare, hasUpdates, "n2")
+	p.expect(api.RolloutProgressing, "skipped installing")
+	if got := p.rollout().Order(p.rollout().Nodes[1]).Remove.Kernels; !slices.Equal(got, old) {
+		t.Errorf("the order removes %q, want %q", got, old)
+	}
+}
