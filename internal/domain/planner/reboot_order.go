@@ -75,7 +75,7 @@ func (rr *rebootRollout) noteObstacle(entry *api.RolloutNode, o Order, doing str
 	case o.Begun:
 		rr.fail(entry, "it has not finished %s within %v, because %s", doing, rr.deadlineOf(entry), reason)
 	default:
-		rr.fail(entry, "it had not finished %s within %v, because it waited for %s; its order is withdrawn", doing, rr.deadlineOf(entry), o.WaitsFor)
+		rr.fail(entry, "it could not go on with %s within %v, because it waited for %s; its order is withdrawn", doing, rr.deadlineOf(entry), o.WaitsFor)
 	}
 	return true
 }
