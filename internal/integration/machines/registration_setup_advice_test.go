@@ -10,9 +10,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A machine that is deleted while it runs announces itself again, from a decommissioned
-// NIC.
-func TestSetupWarnsOfDecommissionedNIC(t *testing.T) {
+// The approval enables only the NIC from which a forgotten machine has announced itself again.
+func TestSetupWarnsOfOtherDecommissionedNIC(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		ctx, b := t.Context(), MachineNo(1)
 		SetUpSite(t, s)
@@ -20,9 +19,12 @@ func TestSetupWarnsOfDecommissionedNIC(t *testing.T) {
 		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID, b.UUID); err != nil {
 			t.Fatal(err)
 		}
-		Must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, b.Announcement("s1")))
-		if g := Must[registration.SetupInputs](t)(s.Registration.SetupInputs(ctx, b.UUID)); len(g.Warnings) != 1 || !strings.Contains(g.Warnings[0], "muster boot enable "+b.MAC) {
-			t.Errorf("%q", g.Warnings)
+		fromOtherNIC := b.Announcement("s1")
+		fromOtherNIC.MAC = MachineNo(2).MAC
+		Must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, fromOtherNIC))
+		got := Must[registration.SetupInputs](t)(s.Registration.SetupInputs(ctx, b.UUID)).Warnings
+		if want := "muster boot enable " + b.MAC; len(got) != 1 || !strings.Contains(got[0], want) {
+			t.Errorf("the setup's warnings are %q, want one that contains %q", got, want)
 		}
 	})
 }
