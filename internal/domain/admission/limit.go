@@ -109,8 +109,10 @@ var exceptions = map[field]limit{
 	fieldOf[api.MachineImport]("Rows"):                     {items: 2 * api.MaxImportRows},
 	fieldOf[api.PatchRequest]("GiveUp"):                    fleetList,
 	fieldOf[api.PatchRequest]("NodeIDs"):                   fleetList,
+	fieldOf[api.PatchRequest]("Remove"):                    fleetList,
 	fieldOf[api.RebootRequest]("GiveUp"):                   fleetList,
 	fieldOf[api.RebootRequest]("NodeIDs"):                  fleetList,
+	fieldOf[api.RebootRequest]("Remove"):                   fleetList,
 	fieldOf[api.Request]("Body"):                           {items: api.MaxApplyBytes}, // checked when that request is served
 	fieldOf[api.ConflictResolution]("Ref"):                 {text: maxRef},
 	fieldOf[api.ResumeRolloutRequest]("AcceptDifferences"): fleetList,
