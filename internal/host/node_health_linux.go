@@ -45,9 +45,21 @@ type serviceWatch struct {
 	oldRoots   *[]string // nil until they have been read; only a boot adds one
 }
 
+// readInterfaces returns the result of survey, or the last reported interfaces if that fails. The kernel interrupts
+// a reading while containers come and go. Reporting that would replace the list of units with nothing, and a
+// rollout would then reboot the node without knowing which services it stops for good.
+func (w *serviceWatch) readInterfaces(survey func() ([]api.NetworkInterface, error)) ([]api.NetworkInterface, error) {
+	interfaces, err := survey()
+	if err != nil && w.interfaces != nil {
+		return w.interfaces, nil
+	}
+	return interfaces, err
+}
+
+// Services returns a new report of the node's units, interfaces and leftovers, or nil if none is due.
 func (n *linuxNode) Services() *api.Services {
 	up := uptime()
-	interfaces, err := new(network.Host).Survey()
+	interfaces, err := n.services.readInterfaces(new(network.Host).Survey)
 	if up < n.services.dueAt && reflect.DeepEqual(interfaces, n.services.interfaces) {
 		return nil
 	}
