@@ -55,7 +55,7 @@ func (n *linuxNode) patch(o api.Order, d *resource.Declaration) api.OrderResult 
 	}
 	stopWatching := runInBackground(n.ctx, func(ctx context.Context) { packages.WatchScripts(ctx, n.orders.WaitFor) })
 	supervisor := packages.Supervisor{Begin: begin, WaitFor: n.orders.WaitFor}
-	result := packages.New().StopWith(n.orders.Abandoned()).SupervisedBy(supervisor).Patch(o, d, api.ParseImageRef(n.image).Name)
+	result := n.packageDriver().StopWith(n.orders.Abandoned()).SupervisedBy(supervisor).Patch(o, d)
 	stopWatching()
 	if !needsApply {
 		return result

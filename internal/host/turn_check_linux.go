@@ -11,7 +11,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/turncheck"
-	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/driver/packages"
 	"muster.internal/internal/host/driver/systemd"
 	"muster.internal/internal/host/tool"
@@ -73,8 +72,9 @@ func checkFileSystems(ctx context.Context, c *turncheck.Check) {
 	if len(fstab) > 0 {
 		findings, failure = runVerifier(ctx, "findmnt", "--verify")
 	}
-	_, notInContainer := os.Stat("/run/systemd/container")
-	c.FileSystems(string(fstab), findings, notInContainer == nil)
+	_, err = os.Stat("/run/systemd/container")
+	inContainer := err == nil
+	c.FileSystems(string(fstab), findings, inContainer)
 	c.ToolFailed(api.RequireFileSystems, "findmnt --verify", failure)
 }
 
@@ -113,8 +113,7 @@ func (n *linuxNode) findLeftovers() api.Leftovers {
 
 // runningRoot returns the name of the root file system that the machine has booted, or "" if it is not of an image.
 func runningRoot() string {
-	cmdline, _ := os.ReadFile("/proc/cmdline")
-	args, _ := agent.ParseArgs(string(cmdline))
+	args, _ := kernelArgs()
 	return args.RootSum
 }
 

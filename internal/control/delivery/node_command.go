@@ -38,7 +38,7 @@ ORDER BY kind`)
 	markCommandsDeliveredQuery = db.Define("node-commands/deliver", `
 UPDATE node_commands AS o SET delivered_at = $2, boot_id = $3
 WHERE node_id = $1 AND kind = $4 AND delivered_at IS NULL AND `+commandDueCondition)
-	deliveredRebootsQuery = db.Define("node-commands/reboots", `
+	begunRebootsQuery = db.Define("node-commands/reboots", `
 SELECT kind, boot_id, policy FROM node_commands
 WHERE node_id = $1 AND kind IN ('reboot', 'reboot_drained') AND delivered_at IS NOT NULL ORDER BY kind`)
 	bootRecordSeqQuery = db.Define("node-commands/boot-record-seq", `
@@ -201,6 +201,7 @@ func markDelivered(t *store.Tx, nodeID, bootID string, command api.CommandKind) 
 }
 
 // saveRebootError stores why the agent cannot carry out the forced reboot c, if the poll has news of that.
+// It uses the column instruction, because a result would mark the command as ended, and the agent tries again.
 func (q *Poll) saveRebootError(ctx context.Context, c api.NodeCommand) error {
 	cause := q.request.RebootError
 	if c.DeliveredAt == nil || cause == "" || cause == c.Error {
@@ -275,8 +276,8 @@ func checkNotRetiring(t *store.Tx, n api.Node) error {
 	return p
 }
 
-// RecordReboot completes the reboot commands that were delivered during an earlier boot. A
-// node that was drained for the reboot returns to the policy that it had before, such as being in
+// RecordReboot completes the reboots that began during an earlier boot.
+// A node that was drained for the reboot returns to the policy that it had before, such as being in
 // service or cordoned. bootID identifies the calling node's current boot.
 func (s *Service) RecordReboot(ctx context.Context, now time.Time, by api.Caller, bootID string) error {
 	return s.Write(ctx, "recording a reboot", now, by, func(t *store.Tx) error {
@@ -321,29 +322,25 @@ func (s *Service) RecordReboot(ctx context.Context, now time.Time, by api.Caller
 	})
 }
 
-// deliveredReboot is a reboot command that has been delivered.
-type deliveredReboot struct {
+// A begunReboot is a forced reboot that has been delivered, or an order to reboot that has its permission.
+type begunReboot struct {
 	Kind   api.CommandKind
-	BootID string         // boot ID at delivery
+	BootID string         // the boot in which it began
 	Policy api.NodePolicy // the policy to which a drained node returns after the reboot
 }
 
-// isComplete reports whether the machine, whose current boot has the given ID, has rebooted since the
-// command was delivered.
-func (r deliveredReboot) isComplete(bootID string) bool {
-	return r.BootID != "" && bootID != "" && r.BootID != bootID
+// isComplete reports whether the machine, whose current boot has the given ID, has carried out the reboot.
+func (r begunReboot) isComplete(bootID string) bool { return api.IsOtherBoot(r.BootID, bootID) }
+
+func findReboots(from db.Querier, nodeID string) ([]begunReboot, error) {
+	return db.Select[begunReboot](from, begunRebootsQuery, nodeID)
 }
 
-func findReboots(from db.Querier, nodeID string) ([]deliveredReboot, error) {
-	return db.Select[deliveredReboot](from, deliveredRebootsQuery, nodeID)
-}
-
-// HasRebooted reports whether a node's machine has rebooted since it received a reboot
-// command.
+// HasRebooted reports whether a node's machine has carried out a reboot that had begun.
 func (s *Service) HasRebooted(ctx context.Context, nodeID, bootID string) (rebooted bool, err error) {
 	err = s.Read(ctx, "checking for a reboot", func(r *db.ReadTx) error {
 		reboots, err := findReboots(r, nodeID)
-		rebooted = slices.ContainsFunc(reboots, func(d deliveredReboot) bool { return d.isComplete(bootID) })
+		rebooted = slices.ContainsFunc(reboots, func(d begunReboot) bool { return d.isComplete(bootID) })
 		return err
 	})
 	return rebooted, err

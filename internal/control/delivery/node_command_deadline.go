@@ -14,8 +14,8 @@ import (
 var (
 	// OldForcedRebootsQuery selects the nodes for ExpireForcedReboot.
 	OldForcedRebootsQuery = db.Define("expiry/forced-reboots", `SELECT node_id FROM node_commands WHERE kind = 'reboot' AND requested_at <= $1`)
-	// overdueCommandsQuery leaves out the command 'patch', which disturbs nothing. Its rollout has a
-	// deadline of its own for that, and deletes the command when the rollout ends.
+	// overdueCommandsQuery leaves out the kind 'patch', which stands for the orders that prepare or verify a
+	// turn. They disturb nothing, and their rollout has its own deadline for them.
 	overdueCommandsQuery = db.Define("node-commands/overdue", `
 SELECT node_id, `+store.CommandColumns+` FROM node_commands
 WHERE kind > '' AND kind <> 'patch' AND requested_at <= $1 AND result = ''

@@ -46,7 +46,7 @@ const (
 	linkWait   = api.MaxLinkWait - linkJitter - time.Second
 	linkJitter = 8 * time.Second
 
-	// waitingRebootInterval is how often a poll checks whether a withheld reboot may be delivered. Such a
+	// waitingRebootInterval is how often a poll checks whether an order to reboot may be listed. Such a
 	// reboot may wait for a booter to receive the node's boot record, and no event wakes the poll when the
 	// booter has received it.
 	waitingRebootInterval = 500 * time.Millisecond
@@ -319,8 +319,7 @@ func (q *Poll) MarkBroken(ctx context.Context) error {
 	return q.saveEvidence(ctx)
 }
 
-// completeReboot completes the reboot command if the machine has rebooted, and reports
-// whether it has.
+// completeReboot completes a reboot that has begun if the machine has rebooted, and reports whether it has.
 func (q *Poll) completeReboot(ctx context.Context) (rebooted bool, err error) {
 	if q.service.Presence.HasOverlapped(q.by.NodeID, q.request.BootID) {
 		return false, nil // the boot ID differs because this is a copy of the machine, and not because of a reboot

@@ -13,6 +13,9 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
+// ActionOverride is the audit action for an emergency override of the disruption budget.
+const ActionOverride = "override_budget"
+
 // A Review says how a change to the planner's input would affect the placements.
 type Review planner.Review
 

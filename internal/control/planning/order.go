@@ -7,7 +7,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/planner"
@@ -20,9 +19,6 @@ var (
 SELECT `+store.OrderColumns+` FROM node_commands WHERE `+store.IsOrderCondition+` AND %s`)
 	capabilitiesQuery = db.DefineLookup("orders/capabilities", `SELECT node_id, version, capability FROM node_links WHERE node_id IN %s`)
 )
-
-// ActionOverride is the audit action for an emergency override of the disruption budget.
-const ActionOverride = "override_budget"
 
 // maxUnstoppable limits the length of api.Rollout.Unstoppable.
 const maxUnstoppable = 100
@@ -221,47 +217,4 @@ func EndRebootDrain(t *store.Tx, m *store.Machine, before api.NodePolicy) error 
 	}
 	// The node was cordoned before the drain, so it is cordoned again.
 	return t.ApplyNodeEvent(m, lifecycle.NoProvision, lifecycle.Facts{})
-}
-
-// assignImage assigns an image to the machine's enrolled boot records. If oldImage is not
-// zero, it changes only the records that have oldImage.
-func assignImage(t *store.Tx, m *store.Machine, image, oldImage api.ImageRef) error {
-	for i, r := range m.BootRecords {
-		if r.ServerUUID != m.UUID || r.State != api.Enrolled {
-			continue
-		}
-		assigned := store.ImageRefOrZero(r.AssignedImage)
-		hasOtherImage := oldImage.Digest != "" && assigned.Digest != oldImage.Digest
-		if assigned == image || hasOtherImage {
-			continue
-		}
-		c := &netboot.BootRecordChange{Tx: t, Machine: m, Index: i, Record: r}
-		if _, err := c.Transition(lifecycle.Pin, lifecycle.Facts{}); err != nil {
-			return err
-		}
-		r.AssignedImage, c.Changed = &image, true
-		if err := c.Save(lifecycle.SetRecord, db.Detail{"assigned_pi": image}); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// CheckCommandable returns a conflict unless the machine's node is active and its agent
-// has connected before.
-func CheckCommandable(t *store.Tx, m *store.Machine) error {
-	if err := m.CheckNodeActive(); err != nil {
-		return err
-	}
-	everConnected, err := t.Get(store.EverLinkedQuery, []any{m.Node.ID}, new(int))
-	if err != nil {
-		return err
-	}
-	if everConnected {
-		return nil
-	}
-	p := api.Problemf(api.CodeConflict, "cannot send a command to node %s: its agent has never connected; "+
-		"power-cycle the machine to restart it, or use muster machine remove to remove the node", m.Node.Title())
-	p.State = string(m.Node.State)
-	return p
 }

@@ -11,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
@@ -371,7 +372,7 @@ func makeRoomForReboot(all []api.Rollout, r *api.Rollout) (kept []api.Rollout, e
 	return kept, nil
 }
 
-// PendingReboot returns the reboot command that a node will get when its turn comes in an active rollout.
+// PendingReboot describes a node's coming turn in an active rollout, for the list of its commands.
 // It returns nil if the node is not waiting for its turn in any rollout.
 func (s *Service) PendingReboot(ctx context.Context, nodeID string) (*api.NodeCommand, error) {
 	_, b, err := s.LoadTarget(ctx)
@@ -499,6 +500,30 @@ func loadActiveMachine(t *store.Tx, nodeID string) (*store.Machine, error) {
 		return nil, ignoreIfLeft(err)
 	}
 	return m, nil
+}
+
+// assignImage assigns an image to the machine's enrolled boot records. If oldImage is not
+// zero, it changes only the records that have oldImage.
+func assignImage(t *store.Tx, m *store.Machine, image, oldImage api.ImageRef) error {
+	for i, r := range m.BootRecords {
+		if r.ServerUUID != m.UUID || r.State != api.Enrolled {
+			continue
+		}
+		assigned := store.ImageRefOrZero(r.AssignedImage)
+		hasOtherImage := oldImage.Digest != "" && assigned.Digest != oldImage.Digest
+		if assigned == image || hasOtherImage {
+			continue
+		}
+		c := &netboot.BootRecordChange{Tx: t, Machine: m, Index: i, Record: r}
+		if _, err := c.Transition(lifecycle.Pin, lifecycle.Facts{}); err != nil {
+			return err
+		}
+		r.AssignedImage, c.Changed = &image, true
+		if err := c.Save(lifecycle.SetRecord, db.Detail{"assigned_pi": image}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // assignExistingImage is like assignImage, but does nothing if image is zero or

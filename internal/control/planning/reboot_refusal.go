@@ -74,6 +74,25 @@ func whyNoTurn(n *api.Node, isHeld bool, obstacle work.Obstacle) string {
 	return ""
 }
 
+// CheckCommandable returns a conflict unless the machine's node is active and its agent
+// has connected before.
+func CheckCommandable(t *store.Tx, m *store.Machine) error {
+	if err := m.CheckNodeActive(); err != nil {
+		return err
+	}
+	everConnected, err := t.Get(store.EverLinkedQuery, []any{m.Node.ID}, new(int))
+	if err != nil {
+		return err
+	}
+	if everConnected {
+		return nil
+	}
+	p := api.Problemf(api.CodeConflict, "cannot send a command to node %s: its agent has never connected; "+
+		"power-cycle the machine to restart it, or use muster machine remove to remove the node", m.Node.Title())
+	p.State = string(m.Node.State)
+	return p
+}
+
 // CheckEachNode calls check for each node, and returns the first conflict. The conflict's Unable field lists
 // the nodes that have a conflict, so that a client can repeat the request without them. Any other error
 // is returned at once.

@@ -16,7 +16,8 @@ import (
 
 // This file records which services ran on a node before its turn in a reboot rollout, so that the rollout
 // can verify that they run again afterwards. The record is a copy of the agent's report, made in the
-// transaction that begins the turn, so the node's later reports cannot replace it.
+// transaction that begins the turn, so the node's later reports cannot replace it. The file also adds to the
+// preview of a turn what the reports show that it would stop for good or remove.
 
 // Values of the column kind in the table node_mirrors, which stores what agents have reported. Both kinds
 // of row hold an api.Services. The first is the agent's latest report, and the second is a copy of the
@@ -155,8 +156,8 @@ func saveServices(t *store.Tx, nodeID string, isRepair bool) error {
 	return err
 }
 
-// acceptDifferences records in the rollout r that an operator accepts the loss of the services that are
-// listed in the field Difference of some of its nodes. Each code must equal the DifferenceCode of one node.
+// acceptDifferences records in the rollout r that an operator accepts the losses or unmet requirements
+// in the field Difference of some of its nodes. Each code must equal the DifferenceCode of one node.
 func acceptDifferences(r *api.Rollout, codes []string) error {
 	r.Nodes = slices.Clone(r.Nodes)
 	for _, code := range codes {

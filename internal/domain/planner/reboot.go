@@ -15,7 +15,8 @@ import (
 // This file runs reboot rollouts, in which nodes take turns to be drained, rebooted and verified.
 // The planner only changes each node's step and order. The control plane assigns boot images, and gives or
 // withdraws orders to match, in the transaction that stores the blueprint. reboot_start.go
-// begins a node's turn, and reboot_follow.go follows it to its end.
+// begins a node's turn, and reboot_follow.go follows it to its end. reboot_order.go has the orders, and
+// reboot_check.go the check that precedes a turn.
 
 // A Booter is what reboot rollouts need to know about a booter.
 type Booter struct {
@@ -179,8 +180,8 @@ func (rr *rebootRollout) setStep(entry *api.RolloutNode, step api.RebootStep, re
 	rr.setStepWithOrder(entry, step, reason)
 }
 
-// setStepWithOrder moves a node to another step of the rollout, clears what belonged to its previous step
-// except for its order, and counts that as progress. reason may be "".
+// setStepWithOrder is like setStep, but the node keeps its order. It clears whatever else belonged to the
+// previous step, and counts the change as progress.
 func (rr *rebootRollout) setStepWithOrder(entry *api.RolloutNode, step api.RebootStep, reason string) {
 	entry.Step, entry.StepAt = step, rr.input.CreatedAt
 	entry.Reason, entry.Deferral = reason, ""

@@ -136,7 +136,7 @@ func (rr *rebootRollout) followDrain(entry *api.RolloutNode, n *node) {
 	}
 }
 
-// reportRebootWait reports why a draining node has not been told to reboot.
+// reportRebootWait reports why a draining node does not have the permission to reboot yet.
 func (rr *rebootRollout) reportRebootWait(entry *api.RolloutNode, n *node) {
 	boot := &n.input.Boot
 	// Even after the drain, the control plane withholds the order while a booter might not boot the

@@ -62,11 +62,14 @@ func (p *plan) lostAttachments(n *node) (lost []attachment) {
 
 // isOnAnotherNode reports whether a connected node other than n has reported the address, which may be "".
 func (p *plan) isOnAnotherNode(address string, n *node) bool {
+	if address == "" {
+		return false
+	}
 	hasAddress := func(i api.NetworkInterface) bool { return slices.Contains(i.Addresses, address) }
 	for i := range p.nodes {
 		other := &p.nodes[i]
 		if other != n && other.isReachable() && slices.ContainsFunc(other.input.Boot.Services.Interfaces, hasAddress) {
-			return address != ""
+			return true
 		}
 	}
 	return false

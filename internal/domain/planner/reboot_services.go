@@ -13,8 +13,9 @@ import (
 )
 
 // A rollout reboots or patches each node in that node's "turn". This file compares a node's systemd
-// services after its turn with those that ran before. It also keeps a reboot from stopping a workload for
-// good, unless a person has accepted that. Agents report their services with each health probe.
+// services after its turn with those that ran before; reboot_network.go adds its interfaces. It also keeps a
+// reboot from stopping a workload for good, unless a person has accepted that. Agents report their services
+// with each health probe.
 
 // servicesGrace is how long a service may be down after its node is back from a reboot or patch, before
 // the rollout counts the node as failed. Many services fail a few times until the network and their peers
@@ -30,7 +31,7 @@ func limitDifference(names []string) []string {
 	return slices.Clone(names[:min(len(names), maxDifference)])
 }
 
-// Services is what a node's agent has reported on its units.
+// Services is what a node's agent has reported on its units, its interfaces and its leftovers.
 type Services struct {
 	Reported  bool     // the agent has reported its services
 	Unchecked string   // why it could not list them, or ""
@@ -77,7 +78,7 @@ func withoutGivenUp(names []string, entry *api.RolloutNode) []string {
 }
 
 // acceptAdvice returns text to append to a message. It gives the command with which an operator accepts
-// the loss of the services or workloads in entry.Difference.
+// the losses or unmet requirements in entry.Difference.
 func (rr *rebootRollout) acceptAdvice(entry *api.RolloutNode) string {
 	return fmt.Sprintf(`; to accept that, run "muster rollout resume %s --confirm %s"`, rr.rollout.ID, entry.DifferenceCode())
 }
@@ -97,7 +98,8 @@ func (p *plan) reportSkippedNodes(r *api.Rollout) {
 }
 
 // retry gives a failed node another attempt, because its rollout was resumed. If the node failed only
-// because some services did not come back, those are checked again without another reboot. n may be nil.
+// because some services did not come back, those are checked again without another reboot. If it has an order
+// that has begun, it goes on with that. n may be nil.
 func (rr *rebootRollout) retry(entry *api.RolloutNode, n *node) {
 	hasLostServices := len(entry.Difference) > 0 && len(entry.Check.Unmet) == 0
 	if hasLostServices && n != nil && runsWantedImage(entry, &n.input.Boot) {

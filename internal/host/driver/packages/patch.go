@@ -65,10 +65,9 @@ func (p *Driver) StopWith(ctx context.Context) *Driver {
 	return p
 }
 
-// Patch carries out the order i, which must be valid. d is the machine's declaration, or nil.
-// image is the name of the image with which muster booted the machine, or "". Updating a package
-// does not make it a resource that the agent manages.
-func (p *Driver) Patch(i api.Order, d *resource.Declaration, image string) (result api.OrderResult) {
+// Patch carries out the order o, which must be valid. d is the machine's declaration, or nil. Updating a
+// package does not make it a resource that the agent manages.
+func (p *Driver) Patch(o api.Order, d *resource.Declaration) (result api.OrderResult) {
 	m, _ := p.findManager() // a machine without a supported manager has no patcher either
 	if patchers[p.name] == nil {
 		return api.OrderResult{Error: "it has neither apt nor dnf", Unsupported: true}
@@ -76,14 +75,13 @@ func (p *Driver) Patch(i api.Order, d *resource.Declaration, image string) (resu
 	if p.wait != 0 { // 0 means that this driver must never wait for the package manager's lock
 		p.wait = patchLockWait
 	}
-	p.image = image
 	d = cmp.Or(d, new(resource.Declaration))
-	r := &patchRun{Driver: p, patcher: patchers[p.name], Order: i, manager: m, declaration: d, kept: keptPackages(d)}
+	r := &patchRun{Driver: p, patcher: patchers[p.name], Order: o, manager: m, declaration: d, kept: keptPackages(d)}
 	r.dir = filepath.Join(p.root, r.patcher.dir)
 	r.plan = r.loadPlan()
 
 	var err error
-	switch i.Stage {
+	switch o.Stage {
 	case api.OrderPrepare:
 		result.NeedsTurn, err = r.prepare()
 		if err == nil && result.NeedsTurn {
@@ -106,7 +104,7 @@ func (p *Driver) Patch(i api.Order, d *resource.Declaration, image string) (resu
 		result.Versions[u.Name] = u.Version
 	}
 	skipped := slices.Concat(r.survivorNotes(), r.plan.Skipped)
-	includesKernel := len(i.Packages) == 0 || slices.ContainsFunc(i.Packages, namesKernel)
+	includesKernel := len(o.Packages) == 0 || slices.ContainsFunc(o.Packages, namesKernel)
 	if gap := p.kernelGap(runningKernel()); gap != "" && includesKernel {
 		skipped = slices.Concat([]string{"the kernel (" + gap + ")"}, skipped)
 	}

@@ -43,7 +43,7 @@ func TestInstallationAsksOnlyOnceTheLockIsFree(t *testing.T) {
 	}
 	h.instruction.Stage = api.OrderInstall
 	p := Driver{name: h.packages.name, root: h.packages.root, environment: h.packages.environment, wait: time.Hour}
-	if got := p.SupervisedBy(supervisor).Patch(h.instruction, nil, "").Error; got != "withdrawn" {
+	if got := p.SupervisedBy(supervisor).Patch(h.instruction, nil).Error; got != "withdrawn" {
 		t.Errorf("the error is %q, want that of the supervisor", got)
 	}
 	if want := []string{"wait", "ask"}; !slices.Equal(slices.Compact(events), want) {

@@ -81,7 +81,7 @@ func (h *patchHost) pin(name, version string) {
 func (h *patchHost) do(stage api.OrderStage) api.OrderResult {
 	h.instruction.Stage = stage
 	p := Driver{name: h.packages.name, root: h.packages.root, environment: h.packages.environment}
-	return p.Patch(h.instruction, &h.declaration, h.image)
+	return p.WithImage(h.image).Patch(h.instruction, &h.declaration)
 }
 
 func (h *patchHost) succeed(stage api.OrderStage) api.OrderResult {
