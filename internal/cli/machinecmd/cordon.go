@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/work"
 )
@@ -64,17 +65,12 @@ func withPolicyChange(a *cmdutil.App, e api.Event, result string, c *cobra.Comma
 
 // findUnstoppable describes the reboot or patch that goes on although a node's drain has just been ended.
 // was is the node from before that.
-func findUnstoppable(ctx context.Context, f api.Fleet, was api.Node) (texts []string, err error) {
+func findUnstoppable(ctx context.Context, f api.Fleet, was api.Node) ([]string, error) {
 	if was.Policy != api.PolicyQuiesce {
 		return nil, nil
 	}
 	d, err := f.Node(ctx, was.ID)
-	for _, c := range d.Commands {
-		if c.Unstoppable {
-			texts = append(texts, c.DescribeUnstoppable(was.Name()))
-		}
-	}
-	return texts, err
+	return explain.UnstoppableWork(d), err
 }
 
 // nodeReachesPolicy returns a Condition that is met once the node has reached the state that its present

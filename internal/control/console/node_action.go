@@ -322,11 +322,27 @@ func nodeTransition(id, label, verb string, e api.Event, donePrefix, effect stri
 			d.Text = effect
 			s.setCommand(nodeCommand(verb))
 			s.setRun(donePrefix, func(ctx context.Context, m api.MachineDetail) error {
-				return errorOf(r.api.TransitionNode(ctx, m.NodeID, e))
+				if _, err := r.api.TransitionNode(ctx, m.NodeID, e); err != nil {
+					return err
+				}
+				return reportUnstoppable(r, d, m)
 			})
 			return nil
 		},
 	}
+}
+
+// reportUnstoppable adds the reboot or patch that goes on, although the drain of m has just been ended, to the
+// dialog's result.
+func reportUnstoppable(r *request, d *dialog, m api.MachineDetail) error {
+	if m.NodePolicy != api.PolicyQuiesce {
+		return nil
+	}
+	node, err := r.api.Node(r.ctx, m.NodeID)
+	for _, text := range explain.UnstoppableWork(node) {
+		d.Result = append(d.Result, notice{Tone: display.Warning, Text: sentence(text)})
+	}
+	return err
 }
 
 // agentCommand returns an action that sends a command to a node's agent. The argument verb is the

@@ -49,6 +49,16 @@ func BudgetOverride(n api.Node) string {
 	return "the node ignores the disruption budget until its policy changes: " + n.ForceReason
 }
 
+// UnstoppableWork describes the reboot or patch that goes on even if the node's drain is ended.
+func UnstoppableWork(d api.NodeDetail) (texts []string) {
+	for _, c := range d.Commands {
+		if c.Unstoppable {
+			texts = append(texts, c.DescribeUnstoppable(d.Name()))
+		}
+	}
+	return texts
+}
+
 // PendingCommand describes a command that a node has yet to carry out, or its turn in a rollout.
 func PendingCommand(c api.NodeCommand, relative TimeFormat) string {
 	requested := fmt.Sprintf("requested %s by %s", relative(&c.RequestedAt), c.RequestedBy)
