@@ -33,7 +33,7 @@ func StartedAtBoot(s api.Services) (names []string) {
 }
 
 // Services judges whether the named services could start again. findings is the output of "systemd-analyze
-// verify" for them. readUnit returns the text of a service's unit file and drop-ins, or "" if that is unknown.
+// verify" for them. readUnit returns the output of "systemctl cat" for a service, or "" if that is unknown.
 func (c *Check) Services(services []string, findings string, readUnit func(service string) string) {
 	const name = api.RequireServices
 	c.requirement(name)
@@ -51,15 +51,22 @@ func (c *Check) Services(services []string, findings string, readUnit func(servi
 	}
 	for _, match := range find(missingUnit) {
 		service, cause, needed := match[1], match[2], match[3]
-		if strings.HasSuffix(needed, ".service") && !strings.Contains(needed, "@") {
-			c.fault(name, service, "%s could not start again: %s", service, cause)
-		} else { // a generator may create the unit at boot, and systemd-analyze runs none
+		if mayBeGenerated(needed, readUnit) {
 			c.Unchecked(name, "%s may not start again: %s", service, cause)
+		} else {
+			c.fault(name, service, "%s could not start again: %s", service, cause)
 		}
 	}
 	for _, match := range find(badUnitFile) {
 		c.fault(name, match[1], "%s could not start again: its unit file has a bad setting; see systemd-analyze verify %[1]s", match[1])
 	}
+}
+
+// mayBeGenerated reports whether a generator may create the named unit at boot, as it does for a line in fstab
+// or a script in /etc/init.d. systemd-analyze runs no generator, so it finds no such unit.
+func mayBeGenerated(unit string, readUnit func(service string) string) bool {
+	isPlainService := strings.HasSuffix(unit, ".service") && !strings.Contains(unit, "@")
+	return !isPlainService || strings.Contains(readUnit(unit), "# /run/systemd/generator")
 }
 
 // mustRunToStart reports whether a service with this unit file certainly fails if the program is missing. It does

@@ -190,6 +190,8 @@ func TestServices(t *testing.T) {
 		{"it has its own root", gone, "RootDirectory=/jail\nExecStart=/srv/web", unchecked},
 		{"its program is made at boot", strings.Replace(gone, "/srv", "/run", 1), "ExecStart=/run/web", unchecked},
 		{"its file cannot be read", gone, "", unchecked},
+		{"it needs an init script", "web.service: Failed to create web.service/start: Unit db.service not found.\n",
+			"# /run/systemd/generator.late/db.service\n[Unit]\nSourcePath=/etc/init.d/db\n", unchecked},
 		{"it needs a generated unit", "web.service: Failed to create web.service/start: Unit srv.mount not found.\n", "", unchecked},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
