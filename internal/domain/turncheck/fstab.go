@@ -35,6 +35,9 @@ func (c *Check) FileSystems(fstab, findings string, inContainer bool) {
 		}
 		unescape := strings.NewReplacer(`\040`, " ").Replace
 		source, target, kind := unescape(fields[0]), unescape(fields[1]), fields[2]
+		if tag, value, isTag := strings.Cut(source, "="); isTag {
+			source = tag + "=" + strings.Trim(value, `"'`) // blkid prints the quotes, and findmnt leaves them out
+		}
 		options := strings.Split(strings.Join(fields[3:], ","), ",")
 		isProvided := inContainer && target == "/" // by the container's manager, whatever the line says
 		switch {

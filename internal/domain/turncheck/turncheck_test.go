@@ -145,6 +145,7 @@ func TestFileSystems(t *testing.T) {
 	for line, want := range map[string]api.RequirementState{
 		"UUID=0b0c /srv ext4 defaults 0 2":                      notMet,
 		`LABEL=old\040data /srv ext4`:                           notMet,
+		`UUID="0b0c" /srv ext4 defaults 0 2`:                    notMet,
 		"/dev/sdz9 /srv xfs noatime":                            notMet,
 		"UUID=f00d /srv ext4 defaults 0 2":                      met, // only its mount point is missing
 		"# UUID=0b0c /srv ext4 defaults 0 2":                    met,
