@@ -39,7 +39,8 @@ func (c *Check) FileSystems(fstab, findings string, inContainer bool) {
 			source = tag + "=" + strings.Trim(value, `"'`) // blkid prints the quotes, and findmnt leaves them out
 		}
 		options := strings.Split(strings.Join(fields[3:], ","), ",")
-		isProvided := inContainer && target == "/" // by the container's manager, whatever the line says
+		// A container's manager provides the root, whatever the line says. /dev/root stands for the kernel's own choice.
+		isProvided := target == "/" && (inContainer || source == "/dev/root")
 		switch {
 		case slices.Contains(options, "_netdev") || isNetworkKind(kind):
 			c.Unchecked(name, "%s is mounted over the network", target)

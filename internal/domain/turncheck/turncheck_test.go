@@ -173,6 +173,10 @@ func TestFileSystems(t *testing.T) {
 	var c Check
 	c.FileSystems("UUID=0b0c / ext4 defaults\n", findings, false)
 	expect(t, c, notMet, "fstab:/")
+
+	c = Check{}
+	c.FileSystems("/dev/root / ext4 defaults\n", "/\n   [W] unreachable source: /dev/root: No such file or directory\n", false)
+	expect(t, c, unchecked)
 }
 
 func TestServices(t *testing.T) {
