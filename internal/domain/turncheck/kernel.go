@@ -1,7 +1,9 @@
 package turncheck
 
 import (
+	"cmp"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -48,17 +50,31 @@ func (k Kernels) defaultEntry() string {
 }
 
 // next returns the kernel of the next boot, or "" if the boot loader's default entry does not reveal it.
-func (k Kernels) next() (release string) {
+func (k Kernels) next() string {
 	entry := k.defaultEntry()
+	if release := k.namedIn(entry); release != "" {
+		return release
+	}
+	isFirst := entry == "" || entry == "0" || strings.HasPrefix(entry, "gnulinux-simple-")
+	switch {
+	case isFirst && strings.Contains(k.Loader, k.Newest):
+		// GRUB_TOP_LEVEL, or a custom entry, can put another kernel before the newest.
+		return cmp.Or(k.namedIn(firstGRUBEntry.FindString(k.Loader)), k.Newest)
+	case isFirst, strings.HasSuffix(entry, "*"):
+		return k.Newest
+	}
+	return ""
+}
+
+// firstGRUBEntry matches an entry in the top level of GRUB's menu, up to the line that loads its kernel.
+var firstGRUBEntry = regexp.MustCompile(`(?m)^menuentry .*\n(?:[ \t].*\n)*?[ \t]+linux(?:efi|16)?[ \t].*`)
+
+// namedIn returns the installed kernel whose release is in text, or "".
+func (k Kernels) namedIn(text string) (release string) {
 	for _, installed := range k.Installed {
-		if strings.Contains(entry, installed) && len(installed) > len(release) { // one release can be a prefix of another
+		if strings.Contains(text, installed) && len(installed) > len(release) { // one release can be a prefix of another
 			release = installed
 		}
-	}
-	isFirst := entry == "" || entry == "0"
-	followsNewest := strings.HasPrefix(entry, "gnulinux-simple-") || strings.HasSuffix(entry, "*")
-	if release == "" && (isFirst || followsNewest) {
-		return k.Newest
 	}
 	return release
 }

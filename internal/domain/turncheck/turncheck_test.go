@@ -79,7 +79,14 @@ func TestKernel(t *testing.T) {
 func TestOldKernels(t *testing.T) {
 	const grub = "if [ \"${next_entry}\" ] ; then\n set default=\"${next_entry}\"\n set next_entry=\nelse\n set default=\"%\"\nfi\n"
 	withDefault := func(entry string) string { return strings.Replace(grub, "%", entry, 1) }
+	entry := func(release string) string {
+		return "menuentry 'Debian' {\n\tinsmod ext2\n\tlinux\t/vmlinuz-" + release + " ro\n}\n"
+	}
 	for _, tt := range []struct{ name, running, loader, want string }{
+		{"an old one is first in the menu", "6.1.0-12", withDefault("0") + entry("6.1.0-9") + entry("6.1.0-12"), "6.1.0-1 6.1.0-10"},
+		{"the newest is first in the menu", "6.1.0-12", withDefault("0") + entry("6.1.0-12") + entry("6.1.0-9"), "6.1.0-1 6.1.0-9 6.1.0-10"},
+		{"the entries are in files of their own", "6.1.0-12", "menuentry 'Firmware' {\n\tfwsetup\n}\nlinux /vmlinuz-6.1.0-9\nlinux /vmlinuz-6.1.0-12\n",
+			"6.1.0-1 6.1.0-9 6.1.0-10"},
 		{"the newest runs", "6.1.0-12", withDefault("0"), "6.1.0-1 6.1.0-9 6.1.0-10"},
 		{"an old one runs", "6.1.0-9", withDefault("0"), "6.1.0-1 6.1.0-10"},
 		{"an old one is the default", "6.1.0-12", withDefault("Advanced>Linux 6.1.0-10"), "6.1.0-1 6.1.0-9"},
