@@ -184,10 +184,16 @@ func (r *Runner) carryOut(j *job) *api.OrderResult {
 
 // checkAndReboot reboots the machine once nothing is in the way, if it passes its check. It then returns nil.
 func (r *Runner) checkAndReboot(o api.Order) *api.OrderResult {
-	if err := r.awaitClear(r.config.System.RebootObstacle); err != nil {
-		return &api.OrderResult{Error: err.Error()}
+	// The check can take minutes. Work that begins meanwhile may change what it has read, and has to be
+	// awaited before the permission, while the order can still be withdrawn.
+	var result *api.OrderResult
+	for result == nil || r.config.System.RebootObstacle() != "" {
+		if err := r.awaitClear(r.config.System.RebootObstacle); err != nil {
+			return &api.OrderResult{Error: err.Error()}
+		}
+		result = r.check(o, api.OrderResult{NeedsTurn: true})
 	}
-	if result := r.check(o, api.OrderResult{NeedsTurn: true}); result.Error != "" {
+	if result.Error != "" {
 		return result
 	}
 	if err := r.reboot(o); err != nil {

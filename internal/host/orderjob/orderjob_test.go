@@ -36,6 +36,7 @@ type bench struct {
 	isDown, denies      bool // the control plane does not answer, or refuses the permission
 	events              []string
 	fault               error // what the check finds
+	duringCheck         func()
 }
 
 func newBench(t *testing.T, patch func(*bench) api.OrderResult) *bench {
@@ -50,6 +51,9 @@ func newBench(t *testing.T, patch func(*bench) api.OrderResult) *bench {
 func (b *bench) RebootObstacle() string { return b.obstacle }
 
 func (b *bench) CheckBoot(_ context.Context, _ api.Order, c *turncheck.Check) {
+	if b.duringCheck != nil {
+		b.duringCheck()
+	}
 	if b.fault != nil {
 		c.Downloads(b.fault)
 	}
@@ -156,6 +160,18 @@ func TestRebootAsksOnceNothingIsInTheWay(t *testing.T) {
 		b.obstacle = ""
 		b.poll(reboot)
 		b.expect(t, "ask reboot", finished(reboot, api.OrderResult{Error: "its reboot command failed: masked"}))
+	})
+}
+
+func TestWorkThatBeginsDuringTheCheckIsAwaitedAndCheckedToo(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		b := newBench(t, nil)
+		b.duringCheck = func() { b.obstacle = "apt" }
+		b.poll(reboot)
+		b.expect(t, "", api.OrderReport{ID: "r", Phase: api.OrderAccepted, WaitsFor: "apt"})
+		b.obstacle, b.duringCheck = "", func() { b.events = append(b.events, "check") }
+		b.poll(reboot)
+		b.expect(t, "check ask reboot", api.OrderReport{ID: "r", Phase: api.OrderBegun})
 	})
 }
 
