@@ -179,7 +179,12 @@ func (q *Poll) newsOf(o *store.Order) *api.OrderReport {
 			room := api.Requirement{Name: api.RequireRoom, State: api.RequirementUnchecked, Unchecked: []string{"its agent is too old to check"}}
 			return finished(api.OrderResult{NeedsTurn: true, Check: api.TurnCheck{Requirements: api.Requirements{room}}})
 		}
-		return finished(api.OrderResult{Error: planning.TooOldForOrders(q.request.Version), Unsupported: o.BegunAt == nil})
+		tooOld := planning.TooOldForOrders(q.request.Version)
+		if o.Stage == api.OrderInstall && o.BegunAt != nil { // ending the drain now could start workloads beside dpkg
+			const caution = "it may still be installing the updates that it began before musterd was upgraded, so let its package manager finish; "
+			return finished(api.OrderResult{Error: caution + tooOld})
+		}
+		return finished(api.OrderResult{Error: tooOld, Unsupported: o.BegunAt == nil})
 	}
 	if q.wasChecked {
 		return nil // the request may be outdated by now

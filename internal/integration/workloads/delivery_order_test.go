@@ -388,6 +388,21 @@ func TestAgentWithoutOrdersGetsOnlyAnImageUpgradeOrAForcedReboot(t *testing.T) {
 	r.until("the forced reboot", func() bool { return slices.Contains(r.latest.Commands, api.CommandReboot) })
 }
 
+func TestInstallationOfAnAgentWithoutOrdersIsSaidToGoOn(t *testing.T) {
+	r := newOrderRig(t)
+	rollout := Must[api.Rollout](t)(r.start("patch")).ID
+	r.reach("begun")
+	r.poll.Version, r.poll.Capability = "0.1.0", api.MinCapability
+	var entry api.RolloutNode
+	r.until("the halt", func() bool {
+		entry = Must[api.RolloutDetail](t)(r.admin().Rollout(t.Context(), rollout)).Nodes[0]
+		return entry.Step == api.RebootFailed
+	})
+	if want := "may still be installing"; !strings.Contains(entry.Reason, want) {
+		t.Errorf("the reason is %q, want it to contain %q", entry.Reason, want)
+	}
+}
+
 func TestFailureOfAForcedRebootIsShown(t *testing.T) {
 	r := newOrderRig(t)
 	MustSucceed(t, ErrorOf(r.admin().ForceReboot(t.Context(), api.ForceRebootRequest{NodeIDs: []string{r.agent.NodeID}})))
