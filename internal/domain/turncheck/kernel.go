@@ -90,7 +90,9 @@ func (k Kernels) Old() []string {
 	if next == "" || len(releases) <= keptNewest {
 		return nil
 	}
-	isNeeded := func(release string) bool { return release == k.Running || release == next }
+	// next does not trust a menu that lacks the newest kernel, but GRUB does.
+	needed := []string{k.Running, next, k.namedIn(firstGRUBEntry.FindString(k.Loader))}
+	isNeeded := func(release string) bool { return slices.Contains(needed, release) }
 	return slices.DeleteFunc(releases[:len(releases)-keptNewest], isNeeded)
 }
 

@@ -84,6 +84,7 @@ func TestOldKernels(t *testing.T) {
 	}
 	for _, tt := range []struct{ name, running, loader, want string }{
 		{"an old one is first in the menu", "6.1.0-12", withDefault("0") + entry("6.1.0-9") + entry("6.1.0-12"), "6.1.0-1 6.1.0-10"},
+		{"the menu lacks the newest", "6.1.0-12", withDefault("0") + entry("6.1.0-9"), "6.1.0-1 6.1.0-10"},
 		{"the newest is first in the menu", "6.1.0-12", withDefault("0") + entry("6.1.0-12") + entry("6.1.0-9"), "6.1.0-1 6.1.0-9 6.1.0-10"},
 		{"the entries are in files of their own", "6.1.0-12", "menuentry 'Firmware' {\n\tfwsetup\n}\nlinux /vmlinuz-6.1.0-9\nlinux /vmlinuz-6.1.0-12\n",
 			"6.1.0-1 6.1.0-9 6.1.0-10"},
