@@ -79,7 +79,15 @@ func TestKernel(t *testing.T) {
 func TestOldKernels(t *testing.T) {
 	const grub = "if [ \"${next_entry}\" ] ; then\n set default=\"${next_entry}\"\n set next_entry=\nelse\n set default=\"%\"\nfi\n"
 	withDefault := func(entry string) string { return strings.Replace(grub, "%", entry, 1) }
+	entry := func(release string) string {
+		return "menuentry 'Debian' {\n\tinsmod ext2\n\tlinux\t/vmlinuz-" + release + " ro\n}\n"
+	}
 	for _, tt := range []struct{ name, running, loader, want string }{
+		{"an old one is first in the menu", "6.1.0-12", withDefault("0") + entry("6.1.0-9") + entry("6.1.0-12"), "6.1.0-1 6.1.0-10"},
+		{"the menu lacks the newest", "6.1.0-12", withDefault("0") + entry("6.1.0-9"), "6.1.0-1 6.1.0-10"},
+		{"the newest is first in the menu", "6.1.0-12", withDefault("0") + entry("6.1.0-12") + entry("6.1.0-9"), "6.1.0-1 6.1.0-9 6.1.0-10"},
+		{"the entries are in files of their own", "6.1.0-12", "menuentry 'Firmware' {\n\tfwsetup\n}\nlinux /vmlinuz-6.1.0-9\nlinux /vmlinuz-6.1.0-12\n",
+			"6.1.0-1 6.1.0-9 6.1.0-10"},
 		{"the newest runs", "6.1.0-12", withDefault("0"), "6.1.0-1 6.1.0-9 6.1.0-10"},
 		{"an old one runs", "6.1.0-9", withDefault("0"), "6.1.0-1 6.1.0-10"},
 		{"an old one is the default", "6.1.0-12", withDefault("Advanced>Linux 6.1.0-10"), "6.1.0-1 6.1.0-9"},
@@ -145,6 +153,7 @@ func TestFileSystems(t *testing.T) {
 	for line, want := range map[string]api.RequirementState{
 		"UUID=0b0c /srv ext4 defaults 0 2":                      notMet,
 		`LABEL=old\040data /srv ext4`:                           notMet,
+		`UUID="0b0c" /srv ext4 defaults 0 2`:                    notMet,
 		"/dev/sdz9 /srv xfs noatime":                            notMet,
 		"UUID=f00d /srv ext4 defaults 0 2":                      met, // only its mount point is missing
 		"# UUID=0b0c /srv ext4 defaults 0 2":                    met,
@@ -172,6 +181,10 @@ func TestFileSystems(t *testing.T) {
 	var c Check
 	c.FileSystems("UUID=0b0c / ext4 defaults\n", findings, false)
 	expect(t, c, notMet, "fstab:/")
+
+	c = Check{}
+	c.FileSystems("/dev/root / ext4 defaults\n", "/\n   [W] unreachable source: /dev/root: No such file or directory\n", false)
+	expect(t, c, unchecked)
 }
 
 func TestServices(t *testing.T) {
@@ -190,6 +203,8 @@ func TestServices(t *testing.T) {
 		{"it has its own root", gone, "RootDirectory=/jail\nExecStart=/srv/web", unchecked},
 		{"its program is made at boot", strings.Replace(gone, "/srv", "/run", 1), "ExecStart=/run/web", unchecked},
 		{"its file cannot be read", gone, "", unchecked},
+		{"it needs an init script", "web.service: Failed to create web.service/start: Unit db.service not found.\n",
+			"# /run/systemd/generator.late/db.service\n[Unit]\nSourcePath=/etc/init.d/db\n", unchecked},
 		{"it needs a generated unit", "web.service: Failed to create web.service/start: Unit srv.mount not found.\n", "", unchecked},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
