@@ -155,7 +155,7 @@ func (r *Runner) run(j *job) {
 	}
 }
 
-// carryOut validates and executes one order. It returns nil if it has started a reboot.
+// carryOut validates and executes one order. It returns nil if the machine is going down.
 func (r *Runner) carryOut(j *job) *api.OrderResult {
 	o := j.order
 	if err := o.Validate(); err != nil {
@@ -182,7 +182,8 @@ func (r *Runner) carryOut(j *job) *api.OrderResult {
 	return &result
 }
 
-// checkAndReboot reboots the machine once nothing is in the way, if it passes its check. It then returns nil.
+// checkAndReboot reboots the machine once nothing is in the way, if it passes its check. It returns nil
+// when the shutdown stops the agent.
 func (r *Runner) checkAndReboot(o api.Order) *api.OrderResult {
 	// The check can take minutes. Work that begins meanwhile may change what it has read, and has to be
 	// awaited before the permission, while the order can still be withdrawn.
@@ -199,8 +200,15 @@ func (r *Runner) checkAndReboot(o api.Order) *api.OrderResult {
 	if err := r.reboot(o); err != nil {
 		return &api.OrderResult{Error: err.Error()}
 	}
-	return nil
+	if r.config.Clock.Sleep(r.ctx, maxShutdownTime) != nil {
+		return nil
+	}
+	return &api.OrderResult{Error: "its reboot command succeeded, but the machine has kept running; see journalctl -u systemd-logind -u init.scope"}
 }
+
+// maxShutdownTime is how long a shutdown can take to stop the agent. systemd's reboot.target forces the reboot
+// after 30 minutes, so an agent that runs any longer knows that the reboot was canceled.
+const maxShutdownTime = 35 * time.Minute
 
 // reboot reboots the machine once the control plane has permitted it.
 func (r *Runner) reboot(o api.Order) error {

@@ -163,6 +163,24 @@ func TestRebootAsksOnceNothingIsInTheWay(t *testing.T) {
 	})
 }
 
+func TestRebootThatNeverHappensFailsAndFreesTheRunner(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		b := newBench(t, func(b *bench) api.OrderResult {
+			b.events = append(b.events, "download")
+			return api.OrderResult{}
+		})
+		b.poll(reboot)
+		b.expect(t, "ask reboot", api.OrderReport{ID: "r", Phase: api.OrderBegun})
+		time.Sleep(maxShutdownTime)
+		b.poll(reboot)
+		if got := b.Reports()[0].Result; got == nil || !strings.Contains(got.Error, "has kept running") {
+			t.Fatalf("the reboot's result is %+v, want an error that says that the machine has kept running", got)
+		}
+		b.poll(prepare)
+		b.expect(t, "ask reboot download", finished(prepare, api.OrderResult{}))
+	})
+}
+
 func TestWorkThatBeginsDuringTheCheckIsAwaitedAndCheckedToo(t *testing.T) {
 	testbed.Synctest(t, func(t *testing.T) {
 		b := newBench(t, nil)
