@@ -211,7 +211,7 @@ type document struct {
 // and none of the others selects a node.
 var reviewedFields = []string{
 	"node_ids", "image", "deadline_seconds", "force", "reason", "confirm", "old", "new", "cancel", "all", "packages", "ignore_windows",
-	"conditions", "duration_seconds", "no_reboot", "give_up", "accept_differences",
+	"conditions", "duration_seconds", "no_reboot", "give_up", "remove", "accept_differences",
 }
 
 var placeholder = regexp.MustCompile(`\{\w+\}`)

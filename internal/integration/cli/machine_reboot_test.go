@@ -233,6 +233,7 @@ func TestEmergencyOverrides(t *testing.T) {
 	if out := f.Succeed("machine show web1 -o json"); strings.Contains(out, "force_reason") {
 		t.Errorf("the override outlived the drain:\n%s", out)
 	}
+	f.Eventually("machine reboot web1 web2 --now --dry-run", bothDown) // the node is in service before app has started
 	f.Succeed("machine reboot web1 web2 --now --reason flood --yes"+wait, bothDown)
 	f.Succeed("machine remove web1 --force --reason theft --yes" + wait)
 	f.Succeed("audit ls -o json", "storm", "fire", "flood", "theft", bothDown)
