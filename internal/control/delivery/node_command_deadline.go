@@ -18,7 +18,7 @@ var (
 	// turn. They disturb nothing, and their rollout has its own deadline for them.
 	overdueCommandsQuery = db.Define("node-commands/overdue", `
 SELECT node_id, `+store.CommandColumns+` FROM node_commands
-WHERE kind > '' AND kind <> 'patch' AND requested_at <= $1 AND result = ''
+WHERE kind > '' AND kind <> 'patch' AND (requested_at <= $1 AND result = '' OR result <> '' AND `+store.IsAbandonedCondition+`)
 ORDER BY kind, requested_at`)
 )
 
@@ -47,6 +47,7 @@ func ExpireForcedReboot(t *store.Tx, nodeID string) (expired bool, err error) {
 }
 
 // OverdueCommands returns the commands that have been pending for at least work.LongWait, by node ID.
+// It adds the orders that no rollout reports any longer.
 func (s *Service) OverdueCommands(ctx context.Context, now time.Time) (map[string][]api.NodeCommand, error) {
 	return db.Load(ctx, s.Read, "finding overdue commands", func(r *db.ReadTx) (map[string][]api.NodeCommand, error) {
 		all := map[string][]api.NodeCommand{}

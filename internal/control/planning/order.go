@@ -3,6 +3,7 @@ package planning
 import (
 	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -10,6 +11,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/domain/work"
 )
 
 // This file keeps the nodes' stored orders, and the drains that they need, in step with the rollouts.
@@ -46,8 +48,9 @@ func wantedOrder(r api.Rollout, n api.RolloutNode) api.NodeOrder {
 }
 
 // replaceOrder withdraws the order of the machine's node, and gives it next unless that has no stage. It
-// begins or ends the drain to match.
-func replaceOrder(t *store.Tx, m *store.Machine, next api.Order) error {
+// begins or ends the drain to match. isCutShort means that the rollout has ended during the node's turn, so it
+// has not reported any failure of the order.
+func replaceOrder(t *store.Tx, m *store.Machine, next api.Order, isCutShort bool) error {
 	last, err := store.FindOrder(t, m.Node.ID)
 	if err != nil {
 		return err
@@ -59,12 +62,17 @@ func replaceOrder(t *store.Tx, m *store.Machine, next api.Order) error {
 		last.Abandoned = true // the node stays drained until the order has ended
 		return t.PutOrder(last)
 	}
+	if isCutShort && last.HasFailedToInstall() {
+		last.Abandoned = true
+		return endAbandonedOrder(t, m, last)
+	}
 
 	// One drain lasts through all attempts to install and the reboot. Each order hands the node's policy from
-	// before the drain on to the next, so that it can be restored.
+	// before the drain on to the next, so that it can be restored. Only an operator ends the drain that an
+	// abandoned order has left behind.
 	before := m.Node.Policy
 	if last != nil {
-		if last.Stage.Disrupts() && before == api.PolicyQuiesce {
+		if last.Stage.Disrupts() && before == api.PolicyQuiesce && !last.Abandoned {
 			before = last.Policy
 		}
 		if err := t.DeleteOrder(&m.Node, last); err != nil {
@@ -146,11 +154,50 @@ func (s *Service) SaveOrderReport(ctx context.Context, now time.Time, by api.Cal
 		if err != nil {
 			return err
 		}
-		if err := t.DeleteOrder(&m.Node, o); err != nil {
+		return endAbandonedOrder(t, m, o)
+	})
+}
+
+// endAbandonedOrder acts on the result of an order that no rollout follows. After a failed installation the node
+// stays drained, and keeps the order, which says why.
+func endAbandonedOrder(t *store.Tx, m *store.Machine, o *store.Order) error {
+	if o.Result.Error != "" {
+		if err := recordLateFailure(t, o); err != nil {
 			return err
 		}
-		return EndRebootDrain(t, m, o.Policy)
-	})
+	}
+	if o.HasFailedToInstall() && !o.Withdrawn {
+		return t.PutOrder(o)
+	}
+	if err := t.DeleteOrder(&m.Node, o); err != nil {
+		return err
+	}
+	if o.Withdrawn {
+		return nil // any drain is a later one, which an operator has asked for
+	}
+	return EndRebootDrain(t, m, o.Policy)
+}
+
+// recordLateFailure adds the failure of an order to the history of its rollout, if that has ended.
+func recordLateFailure(t *store.Tx, o *store.Order) error {
+	r, found, err := db.CollectOne(t, rolloutByIDQuery, []any{o.Rollout}, db.Document[api.Rollout])
+	if err != nil {
+		return err
+	}
+	i := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return n.ID == o.NodeID })
+	if !found || !r.State.Ended() || i < 0 {
+		return nil
+	}
+	entry := &r.Nodes[i]
+	entry.Step, entry.StepAt, entry.Reason = api.RebootFailed, t.Now, o.Result.Error
+	if o.HasFailedToInstall() && !o.Withdrawn {
+		entry.Reason += "; it was left drained" + work.FailedInstallationExit(o.NodeID).Suffix()
+	}
+	document, summary, err := encodeRollout(r)
+	if err != nil {
+		return err
+	}
+	return t.UpdateOne(updateRolloutQuery, r.ID, false, document, summary)
 }
 
 // findUnstoppable describes the work that the nodes of rollout r have begun and not ended.

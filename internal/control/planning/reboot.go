@@ -479,7 +479,7 @@ func applyRebootStep(t *store.Tx, oldRollout, r api.Rollout, oldNode, n api.Roll
 		return nil
 	}
 	n.Order = order
-	return replaceOrder(t, m, r.Order(n))
+	return replaceOrder(t, m, r.Order(n), r.State.Ended() && n.Step.InFlight())
 }
 
 // loadActiveMachine returns a node's machine, or nil if the node has left the fleet since the plan was made.

@@ -360,6 +360,9 @@ func (s *Service) describeStarted(ctx context.Context, ref string) (d api.Rollou
 		r = in.Nodes[i].OwnChange.Rollout
 	}
 	d = planner.DescribeRollout(in, r)
+	if r.Kind == api.RolloutReboot && r.State.Ended() {
+		d.Nodes = r.Nodes // only the history has the failures that came after the end
+	}
 	if r.Patch != nil {
 		d.Versions, err = db.Load(ctx, s.Read, "reading a rollout's versions", func(from *db.ReadTx) (map[string]map[string]string, error) {
 			return findFixedVersions(from, r.ID)

@@ -13,6 +13,9 @@ import (
 // like any command it is withheld after a restore of the database, and canceled by an expunge.
 const IsOrderCondition = `kind IN ('patch', 'patch_drained', 'reboot_drained')`
 
+// IsAbandonedCondition selects the orders that have Order.Abandoned set.
+const IsAbandonedCondition = `instruction LIKE '%"abandoned":true%'`
+
 // OrderColumns are the columns that ScanOrder reads.
 const OrderColumns = `node_id, kind, policy, delivered_at, boot_id, instruction, result`
 
@@ -30,8 +33,8 @@ type Order struct {
 	api.Order
 	WaitsFor string `json:"waits_for,omitempty"`
 	// An order that has begun stays stored until the node has ended it. Abandoned means that its rollout no
-	// longer follows it, so its end also ends the drain. Withdrawn means that an operator has ended the
-	// drain, so it is never listed again.
+	// longer follows it, so its end also ends the drain; a failed installation instead stays stored until the
+	// drain ends. Withdrawn means that an operator has ended the drain, so it is never listed again.
 	Abandoned bool `json:"abandoned,omitempty"`
 	Withdrawn bool `json:"withdrawn,omitempty"`
 
@@ -44,6 +47,12 @@ type Order struct {
 
 // IsUnstoppable reports whether the order has begun and not ended. o may be nil.
 func (o *Order) IsUnstoppable() bool { return o != nil && o.BegunAt != nil && o.Result == nil }
+
+// HasFailedToInstall reports whether the order may have left its node half configured. o may be nil.
+func (o *Order) HasFailedToInstall() bool {
+	hasInstalled := o != nil && o.Stage == api.OrderInstall && o.BegunAt != nil
+	return hasInstalled && o.Result != nil && o.Result.Error != ""
+}
 
 // ScanOrder reads a row that has the OrderColumns.
 func ScanOrder(scan db.Scan) (*Order, error) {
@@ -121,7 +130,7 @@ func (t *Tx) withdrawOrder(n *api.Node) error {
 	if o == nil || !o.Stage.Disrupts() {
 		return nil
 	}
-	if o.BegunAt == nil {
+	if o.BegunAt == nil || o.Abandoned && o.Result != nil {
 		return t.DeleteOrder(n, o)
 	}
 	o.Withdrawn = true

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/work"
 )
 
 // A FleetInput is the input for explaining a node, disk or placement.
@@ -72,6 +73,11 @@ func Fleet(in FleetInput) api.Explanation {
 		if c.Turn != nil && x.Kind == api.SubjectNode && len(x.Waits) == 0 {
 			text := fmt.Sprintf("node %s is %s; see muster rollout status %s", in.Node.Title(), c.Turn.Describe(), c.Turn.Rollout)
 			x.Waits = []api.PlanLine{{Node: x.ID, Rollout: c.Turn.Rollout, Text: text}}
+		}
+		isHalted := slices.ContainsFunc(x.Refused, func(l api.PlanLine) bool { return l.Rollout != "" }) // that line has other advice
+		if work.IsFailedInstallation(c) && x.Kind == api.SubjectNode && !isHalted {
+			text := "node " + in.Node.Title() + ": " + work.DescribeFailedInstallation(c, in.Node.Ref())
+			x.Waits = append(x.Waits, api.PlanLine{Node: x.ID, Text: text})
 		}
 	}
 	if in.neverConnected() && in.Node.ImageProblem() == "" {

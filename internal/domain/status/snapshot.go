@@ -66,7 +66,8 @@ type Fleet struct {
 	FailedErasures []api.Erasure
 	// BurnIns has the states of the burn-ins of the machines that await setup, by UUID.
 	BurnIns map[string]api.BurnInState
-	// OverdueCommands holds the commands that have been open for work.LongWait, by node ID.
+	// OverdueCommands holds the commands that have been open for work.LongWait, and the orders that no rollout
+	// reports any longer, by node ID.
 	OverdueCommands map[string][]api.NodeCommand
 
 	// Stopped names the operator who stopped planning, and the reason. Refused, Waits and Notes are

@@ -183,6 +183,10 @@ func (f *fleetFacts) checkWaits(l *itemList, n *api.Node, v *api.MachineView) {
 		}
 	}
 	for _, c := range f.OverdueCommands[n.ID] {
+		if work.IsFailedInstallation(c) {
+			l.add(api.AttentionPlanWaiting, node, work.DescribeFailedInstallation(c, name), "machine logs "+name)
+			continue
+		}
 		_, awaitsRollout := f.turns[n.ID]
 		awaitsRollout = awaitsRollout && c.Kind.NeedsDrain()
 		// The rollout, or the item for the node's removal, already reports such a command.

@@ -69,6 +69,21 @@ func LostNodeExit(ref string) Exit {
 	return Exit{"if the machine is lost for good", "machine expunge " + ref + " --reason REASON"}
 }
 
+// IsFailedInstallation reports whether c is an installation of updates that has begun and failed.
+func IsFailedInstallation(c api.NodeCommand) bool {
+	return c.Kind == api.CommandPatchDrained && c.DeliveredAt != nil && c.Error != ""
+}
+
+// FailedInstallationExit returns the command that ends the drain after a failed installation that no rollout follows.
+func FailedInstallationExit(ref string) Exit {
+	return Exit{"once you have repaired its packages", "machine uncordon " + ref}
+}
+
+// DescribeFailedInstallation returns a clause about a node whose command c is a failed installation, with the way out.
+func DescribeFailedInstallation(c api.NodeCommand, ref string) string {
+	return "its updates could not be installed, so it stays drained: " + c.Error + FailedInstallationExit(ref).Suffix()
+}
+
 // DescribeCommand returns a clause about a node that has yet to carry out c.
 func DescribeCommand(c api.NodeCommand) string {
 	text := "its agent was asked to " + c.Kind.Describe()

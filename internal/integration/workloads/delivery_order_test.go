@@ -40,6 +40,7 @@ type orderRig struct {
 	boots    atomic.Int64
 	isLocked atomic.Bool // another program holds the package manager's lock, and the mirror is slow
 	isSlow   atomic.Bool // an installation does not end
+	isBroken atomic.Bool // an installation fails at its end
 	isMute   atomic.Bool // the answers to requests for permission are lost
 
 	installations, reboots atomic.Int64
@@ -110,6 +111,9 @@ func (r *orderRig) install(ctx context.Context, runner *orderjob.Runner, o api.O
 	r.installations.Add(1)
 	for r.isSlow.Load() && ctx.Err() == nil {
 		r.Sleep(ctx, time.Second)
+	}
+	if r.isBroken.Load() {
+		return errors.New("dpkg failed")
 	}
 	return nil
 }
@@ -411,5 +415,67 @@ func TestFailureOfAForcedRebootIsShown(t *testing.T) {
 	r.tick()
 	if got := r.node().Commands[0].Error; got != r.poll.RebootError {
 		t.Errorf("the command's error is %q, want %q", got, r.poll.RebootError)
+	}
+}
+
+func (r *orderRig) entry(rollout string) api.RolloutNode {
+	return Must[api.RolloutDetail](r)(r.admin().Rollout(r.Context(), rollout)).Nodes[0]
+}
+
+// wantShown checks that the fleet's status and the node's explanation both contain the texts.
+func (r *orderRig) wantShown(texts ...string) {
+	r.Helper()
+	waits := fmt.Sprint(Must[api.Explanation](r)(r.admin().Explain(r.Context(), api.SubjectNode, r.agent.NodeID)).Waits)
+	for _, want := range texts {
+		if !strings.Contains(waits, want) {
+			r.Errorf("the node waits for %s, want %q", waits, want)
+		}
+		r.until("the status to say "+want, func() bool {
+			return strings.Contains(fmt.Sprint(Must[api.FleetStatus](r)(r.admin().FleetStatus(r.Context(), api.StatusFilter{})).Attention), want)
+		})
+	}
+}
+
+func TestInstallationThatFailsAfterAnUndoStaysDrained(t *testing.T) {
+	for _, variant := range []string{"uncordon", "failure just before the undo", "another patch"} {
+		t.Run(variant, func(t *testing.T) {
+			t.Parallel()
+			r := newOrderRig(t)
+			rollout := Must[api.Rollout](t)(r.start("patch")).ID
+			r.reach("begun")
+			r.isBroken.Store(true)
+			if variant == "failure just before the undo" {
+				r.isSlow.Store(false)
+				testbed.WaitFor(t, "the failure", func() bool {
+					MustSucceed(t, ErrorOf(r.pollOnce()))
+					return r.hasCommand(func(c api.NodeCommand) bool { return c.Error != "" })
+				})
+			}
+			r.withdraw("undo", rollout)
+			r.settle()
+			if got := r.node().Policy; got != api.PolicyQuiesce {
+				t.Fatalf("after the failure the node's policy is %s, want quiesce", got)
+			}
+			r.wantShown("dpkg failed", "muster machine uncordon")
+
+			want := api.PolicyInService
+			if variant == "another patch" {
+				want = api.PolicyQuiesce
+				r.isLocked.Store(true)
+				MustSucceed(t, ErrorOf(r.start("patch")))
+				r.until("the order to prepare", func() bool { return len(r.runner.Reports()) > 0 })
+			} else {
+				r.withdraw("uncordon", rollout)
+			}
+			if got := r.node().Policy; got != want {
+				t.Errorf("the node's policy is %s, want %s", got, want)
+			}
+			if r.hasCommand(func(c api.NodeCommand) bool { return c.Error != "" }) {
+				t.Errorf("the commands are %+v, want no failed one", r.node().Commands)
+			}
+			if got := r.entry(rollout); got.Step != api.RebootFailed || !strings.Contains(got.Reason, "dpkg failed") {
+				t.Errorf("the rollout has the step %s and the reason %q, want the failure", got.Step, got.Reason)
+			}
+		})
 	}
 }

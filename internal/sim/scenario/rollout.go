@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/work"
 )
 
 // A version is a deployed version of a catalog module.
@@ -304,6 +305,16 @@ func (w *simulation) findRepairSteps(target *api.Blueprint) (steps []string) {
 	for _, m := range w.machines {
 		if !m.hasLeftFleet && m.awaitsGivingUp() {
 			steps = append(steps, "give_up "+m.name)
+		}
+	}
+	if len(steps) > 0 {
+		return steps
+	}
+	// No rollout is halted, so a failed installation is one that outlasted an undo.
+	for _, m := range w.machines {
+		n, err := w.plane.observer.Nodes.LoadNode(w.ctx, m.nodeID) // it fails for a machine without a node
+		if err == nil && slices.ContainsFunc(n.Commands, work.IsFailedInstallation) {
+			steps = append(steps, "node "+m.name+" resume")
 		}
 	}
 	return steps
