@@ -88,6 +88,7 @@ func (op Operations) DryRun(ctx context.Context, request api.DryRunRequest) (res
 		result.Impact.Notes = append(result.Impact.Notes,
 			"this leaves out "+api.Count(n, "request")+" that would be refused: "+r.refusals[0].Error())
 	}
+	result.Impact.Afterwards = slices.Concat(w.Unstoppable, result.Impact.Afterwards)
 	result.Impact.IncludeNew(r.gated.Modules)
 	return result, op.addPatchTurns(ctx, result.Impact)
 }
@@ -272,7 +273,7 @@ func assumeUndo(ctx context.Context, t *store.Tx, r api.Rollout) error {
 	}
 	// Undoing a reboot rollout reboots the nodes whose image it changed. That does not wait for maintenance
 	// windows, so preview it with the zero WindowStatus, which means that no windows are configured.
-	rollback := planner.WhatIf{Event: planner.WhatIfReboot, Window: new(api.WindowStatus)}
+	rollback := planner.WhatIf{Event: planner.WhatIfReboot, Window: new(api.WindowStatus), Unstoppable: r.Unstoppable}
 	for _, n := range r.Nodes {
 		if n.ChangedImage() {
 			rollback.Nodes = append(rollback.Nodes, n.ID)

@@ -258,6 +258,9 @@ func (s *Service) transitionRollout(
 			}
 		}
 		if c.event == lifecycle.UndoRollout {
+			if r.Unstoppable, err = findUnstoppable(t, r); err != nil {
+				return err
+			}
 			// In a dry run, describe what the undo would do.
 			if err := assumeUndo(ctx, t, r); err != nil {
 				return err
@@ -270,11 +273,6 @@ func (s *Service) transitionRollout(
 			return err
 		}
 
-		if c.event == lifecycle.UndoRollout {
-			if r.Unstoppable, err = findUnstoppable(t, r); err != nil {
-				return err
-			}
-		}
 		r.State, r.Reason = next, summary
 		r.ProgressAt = t.Now
 		if c.event == lifecycle.UndoRollout {

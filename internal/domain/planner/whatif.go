@@ -44,6 +44,8 @@ type WhatIf struct {
 	Placements []string
 	// AbandonData names the modules whose data on the nodes or disks is given up.
 	AbandonData []string
+	// Unstoppable describes the work that goes on in spite of an undo. It does not affect the plan.
+	Unstoppable []string
 }
 
 // Values of WhatIf.Event for the operations that are not events of package lifecycle.
@@ -106,6 +108,7 @@ func Merge(all []WhatIf) (w WhatIf, err error) {
 		w.Placements = append(w.Placements, other.Placements...)
 		w.MACs = append(w.MACs, other.MACs...)
 		w.AbandonData = append(w.AbandonData, other.AbandonData...)
+		w.Unstoppable = append(w.Unstoppable, other.Unstoppable...)
 		w.Patch, w.Window = cmp.Or(w.Patch, other.Patch), cmp.Or(w.Window, other.Window)
 		w.Undo = cmp.Or(w.Undo, other.Undo)
 		if w.Labels == nil && other.Labels != nil {

@@ -61,6 +61,7 @@ func TestPatchThatHasBegunIsNotReportedAsUndone(t *testing.T) {
 	f.Succeed("machine patch web1 --yes")
 	id := f.LatestRollout().ID
 	f.Eventually("machine show web1", "and cannot be canceled")
+	f.Succeed("rollout undo "+id+" --dry-run", "has begun to install its updates, which can no longer be stopped")
 	for _, command := range []string{"rollout undo " + id + " --yes", "machine uncordon web1"} {
 		output := f.Succeed(command+clitest.Wait, "has begun to install its updates, which can no longer be stopped")
 		if strings.Contains(output, "\ndone") {
