@@ -18,7 +18,7 @@ var (
 	// turn. They disturb nothing, and their rollout has its own deadline for them.
 	overdueCommandsQuery = db.Define("node-commands/overdue", `
 SELECT node_id, `+store.CommandColumns+` FROM node_commands
-WHERE kind > '' AND kind <> 'patch' AND (requested_at <= $1 AND result = '' OR result <> '' AND `+store.IsAbandonedCondition+`)
+WHERE kind > '' AND kind <> 'patch' AND (requested_at <= $1 AND result = '' OR `+store.IsAbandonedCondition+`)
 ORDER BY kind, requested_at`)
 )
 

@@ -200,6 +200,28 @@ func recordLateFailure(t *store.Tx, o *store.Order) error {
 	return t.UpdateOne(updateRolloutQuery, r.ID, false, document, summary)
 }
 
+// findFinalSteps returns the nodes of the ended rollout r. The planner no longer advances them, so a node that
+// was at work counts as skipped, unless its order still goes on.
+func findFinalSteps(from db.Querier, r api.Rollout) ([]api.RolloutNode, error) {
+	nodes := slices.Clone(r.Nodes)
+	for i := range nodes {
+		n := &nodes[i]
+		if !n.Step.InFlight() && n.Step != api.RebootPreparing {
+			continue
+		}
+		o, err := store.FindOrder(from, n.ID)
+		if err != nil {
+			return nil, err
+		}
+		if o.IsUnstoppable() && o.ID == n.Order.ID {
+			continue
+		}
+		n.Reason = "the rollout ended at the step " + string(n.Step) + "; its turn is over, and was not verified"
+		n.Step = api.RebootSkipped
+	}
+	return nodes, nil
+}
+
 // findUnstoppable describes the work that the nodes of rollout r have begun and not ended.
 func findUnstoppable(from db.Querier, r api.Rollout) (texts []string, err error) {
 	for _, n := range r.Nodes {

@@ -361,7 +361,13 @@ func (s *Service) describeStarted(ctx context.Context, ref string) (d api.Rollou
 	}
 	d = planner.DescribeRollout(in, r)
 	if r.Kind == api.RolloutReboot && r.State.Ended() {
-		d.Nodes = r.Nodes // only the history has the failures that came after the end
+		// This uses r, because only the history has the failures that came after the end.
+		d.Nodes, err = db.Load(ctx, s.Read, "reading a rollout's orders", func(from *db.ReadTx) ([]api.RolloutNode, error) {
+			return findFinalSteps(from, r)
+		})
+		if err != nil {
+			return d, err
+		}
 	}
 	if r.Patch != nil {
 		d.Versions, err = db.Load(ctx, s.Read, "reading a rollout's versions", func(from *db.ReadTx) (map[string]map[string]string, error) {

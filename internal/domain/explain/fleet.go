@@ -74,6 +74,9 @@ func Fleet(in FleetInput) api.Explanation {
 			text := fmt.Sprintf("node %s is %s; see muster rollout status %s", in.Node.Title(), c.Turn.Describe(), c.Turn.Rollout)
 			x.Waits = []api.PlanLine{{Node: x.ID, Rollout: c.Turn.Rollout, Text: text}}
 		}
+		if c.Unstoppable && x.Kind == api.SubjectNode {
+			x.Waits = append(x.Waits, api.PlanLine{Node: x.ID, Text: c.DescribeUnstoppable(in.Node.Title())})
+		}
 		isHalted := slices.ContainsFunc(x.Refused, func(l api.PlanLine) bool { return l.Rollout != "" }) // that line has other advice
 		if work.IsFailedInstallation(c) && x.Kind == api.SubjectNode && !isHalted {
 			text := "node " + in.Node.Title() + ": " + work.DescribeFailedInstallation(c, in.Node.Ref())

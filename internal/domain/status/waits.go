@@ -193,6 +193,12 @@ func (f *fleetFacts) checkWaits(l *itemList, n *api.Node, v *api.MachineView) {
 		if awaitsRollout || draining && c.Kind == api.CommandRetire {
 			continue
 		}
+		if c.Unstoppable && f.AsOf.Sub(c.RequestedAt) < work.LongWait { // its rollout has ended
+			if n.Policy == api.PolicyQuiesce {
+				l.add(api.AttentionDrainWaiting, node, "it stays drained for now: "+c.DescribeUnstoppable(name), "machine explain "+name)
+			}
+			continue
+		}
 		line := api.PlanLine{Node: n.ID, Since: c.RequestedAt, Text: work.DescribeCommand(c)}
 		f.addLongWait(l, node, line, work.CommandExit(c, name, n.Link == nil || !n.Link.Linked, v.BMC != ""))
 	}

@@ -479,3 +479,23 @@ func TestInstallationThatFailsAfterAnUndoStaysDrained(t *testing.T) {
 		})
 	}
 }
+
+func TestWorkThatOutlastsAnUndoIsShownUntilItEnds(t *testing.T) {
+	for kind, step := range map[string]api.RebootStep{"patch": api.RebootInstalling, "reboot": api.RebootRebooting} {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			r := newOrderRig(t)
+			rollout := Must[api.Rollout](t)(r.start(kind)).ID
+			r.reach("begun")
+			r.withdraw("undo", rollout)
+			r.wantShown("can no longer be stopped")
+			if got := r.entry(rollout).Step; got != step {
+				t.Errorf("during the work the step is %s, want %s", got, step)
+			}
+			r.settle()
+			if got := r.entry(rollout).Step; got != api.RebootSkipped {
+				t.Errorf("after the work the step is %s, want skipped", got)
+			}
+		})
+	}
+}
