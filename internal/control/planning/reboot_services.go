@@ -163,8 +163,8 @@ func acceptDifferences(r *api.Rollout, codes []string) error {
 	for _, code := range codes {
 		i := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return code != "" && n.DifferenceCode() == code })
 		if i < 0 {
-			return api.Problemf(api.CodeConflict, "cannot accept the difference %.32q: no node of the %s has it now; see muster rollout status %s",
-				code, r.Title(), r.ID)
+			return api.Problemf(api.CodeConflict, "cannot resume the %s: none of its nodes has halted with the confirmation code %.32q; "+
+				"muster rollout status %s shows the current codes", r.Title(), code, r.ID)
 		}
 		r.Nodes[i] = r.Nodes[i].AcceptingDifference()
 	}

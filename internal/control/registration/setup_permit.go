@@ -3,6 +3,7 @@ package registration
 import (
 	"context"
 	"crypto/hmac"
+	"errors"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
@@ -74,6 +75,14 @@ func cancelSetup(t *store.Tx, m *store.Machine) (api.Registration, error) {
 		reason = "the setup was canceled by an operator, but " + unstoppable
 	}
 	err := t.EndWithReason(m, lifecycle.CancelSetup, lifecycle.Facts{}, reason)
+	if p, isRefused := errors.AsType[*api.Problem](err); isRefused && before.State == api.Approved {
+		cause := "its setup has already finished"
+		if before.SetupAttempt == 0 {
+			cause = "it has enrolled without a setup"
+		}
+		p.Detail = "cannot cancel the setup of machine " + m.UUID + ": " + cause + "; to take it out of the fleet, run muster machine remove " + m.UUID
+		return before, p
+	}
 	after := m.Registration.Registration
 	after.SetupPermit = before.SetupPermit
 	return after, err

@@ -296,9 +296,12 @@ func (rr *rebootRollout) recordProgress() {
 		if i := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Step == api.RebootFailed }); i >= 0 {
 			about.node = r.Nodes[i].ID
 		}
-		advice := "reboot into a corrected image, or"
-		if r.Patch != nil {
-			advice = "then"
+		advice := "then"
+		if r.Patch == nil {
+			advice = "fix the cause, then"
+			if slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Step == api.RebootFailed && n.Image.Digest != "" }) {
+				advice = "reboot into a corrected image, or"
+			}
 		}
 		rr.reportRefusal(about, rebootRolloutHalted, describeRollout(r), r.Reason, advice, r.ID)
 	}

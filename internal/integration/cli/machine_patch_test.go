@@ -131,6 +131,8 @@ func TestUnmetRequirementHaltsUntilItIsRepairedOrAccepted(t *testing.T) {
 	if got := entry(); got.BootID != "" {
 		t.Errorf("got %+v, want a node whose drain has not begun", got)
 	}
+	f.Succeed("machine explain web1", "fix the cause, then run")
+	f.Expect(cmdutil.ExitConflict, "", resume+" --confirm abc", `none of its nodes has halted with the confirmation code "abc"`)
 	halt(resume, "before its turn")
 	expectReboot(resume + " --confirm " + code)
 	expectReboot("machine reboot web1 --now --yes --reason emergency")

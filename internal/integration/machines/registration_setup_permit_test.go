@@ -161,3 +161,12 @@ func TestOldAgentOrBooterIsSetUpWithoutAsking(t *testing.T) {
 		wantCanceled(p, m, api.PermitUnasked, "cannot be stopped, because its boot image or its booter is too old")
 	}
 }
+
+func TestFinishedSetupCannotBeCanceled(t *testing.T) {
+	t.Parallel()
+	s, m := NewFixture(t, SQLiteURL(t)), MachineNo(1)
+	SetUpSite(t, s)
+	SetUpNode(t, s, m, StartTime)
+	_, err := s.At(StartTime, Ada).TransitionRegistration(t.Context(), m.UUID, lifecycle.CancelSetup)
+	WantErrorText(t, err, "its setup has already finished")
+}
