@@ -183,10 +183,20 @@ func (f *fleetFacts) checkWaits(l *itemList, n *api.Node, v *api.MachineView) {
 		}
 	}
 	for _, c := range f.OverdueCommands[n.ID] {
+		if work.IsFailedInstallation(c) {
+			l.add(api.AttentionPlanWaiting, node, work.DescribeFailedInstallation(c, name), "machine logs "+name)
+			continue
+		}
 		_, awaitsRollout := f.turns[n.ID]
 		awaitsRollout = awaitsRollout && c.Kind.NeedsDrain()
 		// The rollout, or the item for the node's removal, already reports such a command.
 		if awaitsRollout || draining && c.Kind == api.CommandRetire {
+			continue
+		}
+		if c.Unstoppable && f.AsOf.Sub(c.RequestedAt) < work.LongWait { // its rollout has ended
+			if n.Policy == api.PolicyQuiesce {
+				l.add(api.AttentionDrainWaiting, node, "it stays drained for now: "+c.DescribeUnstoppable(name), "machine explain "+name)
+			}
 			continue
 		}
 		line := api.PlanLine{Node: n.ID, Since: c.RequestedAt, Text: work.DescribeCommand(c)}

@@ -61,6 +61,7 @@ func TestPatchThatHasBegunIsNotReportedAsUndone(t *testing.T) {
 	f.Succeed("machine patch web1 --yes")
 	id := f.LatestRollout().ID
 	f.Eventually("machine show web1", "and cannot be canceled")
+	f.Succeed("rollout undo "+id+" --dry-run", "has begun to install its updates, which can no longer be stopped")
 	for _, command := range []string{"rollout undo " + id + " --yes", "machine uncordon web1"} {
 		output := f.Succeed(command+clitest.Wait, "has begun to install its updates, which can no longer be stopped")
 		if strings.Contains(output, "\ndone") {
@@ -130,6 +131,8 @@ func TestUnmetRequirementHaltsUntilItIsRepairedOrAccepted(t *testing.T) {
 	if got := entry(); got.BootID != "" {
 		t.Errorf("got %+v, want a node whose drain has not begun", got)
 	}
+	f.Succeed("machine explain web1", "fix the cause, then run")
+	f.Expect(cmdutil.ExitConflict, "", resume+" --confirm abc", `none of its nodes has halted with the confirmation code "abc"`)
 	halt(resume, "before its turn")
 	expectReboot(resume + " --confirm " + code)
 	expectReboot("machine reboot web1 --now --yes --reason emergency")
