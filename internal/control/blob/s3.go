@@ -101,7 +101,8 @@ func newUploadTransport(isSecure bool, maxSilence time.Duration) (*http.Transpor
 	return transport, nil
 }
 
-// A progressConn postpones its deadline, for both directions, whenever it begins to read or write.
+// A progressConn postpones its deadline, for both directions, whenever it begins to read or write,
+// and when a write ends.
 type progressConn struct {
 	net.Conn
 	maxSilence time.Duration
@@ -114,6 +115,7 @@ func (c progressConn) Read(b []byte) (int, error) {
 
 func (c progressConn) Write(b []byte) (int, error) {
 	c.postponeDeadline()
+	defer c.postponeDeadline() // the read of the response is already waiting, and must not pay for a slow last write
 	return c.Conn.Write(b)
 }
 

@@ -8,12 +8,12 @@ import (
 	"net"
 	"net/http"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/minio/minio-go/v7"
 
 	"muster.internal/internal/image"
+	"muster.internal/internal/testbed"
 )
 
 // A pipeListener accepts connections in memory, so that a test can run in virtual time.
@@ -39,7 +39,7 @@ func uploadTo(t *testing.T, handler http.HandlerFunc) (err error) {
 	}
 	original := minio.DefaultTransport
 	defer func() { minio.DefaultTransport = original }()
-	synctest.Test(t, func(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
 		listener, server := make(pipeListener), &http.Server{Handler: handler}
 		go server.Serve(listener)
 		defer time.Sleep(24 * time.Hour) // in virtual time, so that all handlers return
@@ -66,7 +66,7 @@ func uploadTo(t *testing.T, handler http.HandlerFunc) (err error) {
 func TestUploadOutlastsASlowServer(t *testing.T) {
 	err := uploadTo(t, func(_ http.ResponseWriter, r *http.Request) {
 		// Pacing: the server pauses after each piece, and before it confirms the upload.
-		for err := error(nil); err == nil; time.Sleep(5 * time.Minute) {
+		for err := error(nil); err == nil; time.Sleep(maxUploadSilence - time.Minute) {
 			_, err = io.CopyN(io.Discard, r.Body, 100<<10)
 		}
 	})
