@@ -369,7 +369,9 @@ func (s *replicaSet) finishMoves() {
 				pl.Name, n.title(), replacement.Name, destination.title(), reason)
 			continue
 		}
-		awaitsHandOver := s.hasMoveResources(replacement) && replacement.Declared() && s.isArriving(r)
+		// An evacuate command may have moved the only copy of the data to a replacement that is not up yet.
+		isEmpty := s.isArriving(r) && !p.needsEvacuation(pl)
+		awaitsHandOver := s.hasMoveResources(replacement) && replacement.Declared() && isEmpty
 		if reason := s.removeDeparting(d, replacement.Name+" on "+destination.title()+" replaces it"); reason != "" {
 			s.markMoving(d.placementRef)
 			p.reportWait(n.subjectOf(pl), departureWaits, pl.Name, n.title(), reason)

@@ -211,3 +211,17 @@ func TestRolloutDefersANewNodeThatIsDisconnected(t *testing.T) {
 		t.Errorf("the rollout defers %v, want n1", got)
 	}
 }
+
+func TestForcedRemovalKeepsTheReplacementThatReceivedTheData(t *testing.T) {
+	const live = `,"moves":"live","hand_over":{"evacuate":["evacuate"],` +
+		`"leaving":[{"service":{"name":"send"}}],"arriving":[{"service":{"name":"receive"}}]}`
+	f := appFleet(t, 2, "a", `"place":{"replicas":1}`+live)
+	f.node("n1").Policy, f.node("n1").Forced = api.PolicyGracefulRemove, true
+	f.plan()
+	replacement := f.on("app", "n2").ID
+	f.breakEverywhere("n2")
+	f.expectState("n1", api.NodeDecommissioned)
+	if pl := f.on("app", "n2"); pl == nil || pl.ID != replacement {
+		t.Errorf("n2 has the replica %+v, want %s, to which the data was evacuated", pl, replacement)
+	}
+}
