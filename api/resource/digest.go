@@ -72,7 +72,7 @@ type DeclaredData struct {
 	Module string `json:"module,omitempty"` // empty if the data is declared directly on the node
 	Guest  string `json:"guest,omitempty"`  // the virtual machine of the placement, if it has one
 	// Type and Name are those of a Store, except that a disk is named by its identity. The type is "replica"
-	// if a caught_up check shows that the placement has data.
+	// if the placement has a caught_up check, or has data in none of its resources' stores.
 	Type string `json:"type"`
 	Name string `json:"name,omitempty"`
 }
@@ -81,7 +81,7 @@ type DeclaredData struct {
 func (d *Declaration) Data() []DeclaredData {
 	all, parts := []DeclaredData{}, d.Split()
 	for _, id := range slices.Sorted(maps.Keys(parts)) {
-		part, guest := parts[id], ""
+		part, guest, first := parts[id], "", len(all)
 		if i := slices.IndexFunc(part.All, func(r *Resource) bool { return r.VM != nil }); i >= 0 && id != OwnPart {
 			guest = part.All[i].VM.Name
 		}
@@ -99,7 +99,11 @@ func (d *Declaration) Data() []DeclaredData {
 				}
 			}
 		}
-		if id != OwnPart && slices.ContainsFunc(d.Checks, func(c Check) bool { return c.ID == id && c.CaughtUp != "" }) {
+		if id == OwnPart {
+			continue
+		}
+		hasUnlistedData := len(all) == first && slices.Contains(d.Stateful, id)
+		if hasUnlistedData || slices.ContainsFunc(d.Checks, func(c Check) bool { return c.ID == id && c.CaughtUp != "" }) {
 			all = append(all, DeclaredData{part.Module, guest, "replica", ""})
 		}
 	}

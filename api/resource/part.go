@@ -182,6 +182,7 @@ func (d *Declaration) Reverting(earlierDecl *Declaration, ids []string) *Declara
 	out.Checks = revertEntries(d.Checks, earlierDecl.Checks, ids, func(c Check) string { return partOf(c.ID) })
 	out.Workloads = revertEntries(d.Workloads, earlierDecl.Workloads, ids, func(w Workload) string { return partOf(w.ID) })
 	out.ClockChecks = revertEntries(d.ClockChecks, earlierDecl.ClockChecks, ids, partOf)
+	out.Stateful = revertEntries(d.Stateful, earlierDecl.Stateful, ids, partOf)
 	out.Exclusive = revertEntries(d.Exclusive, earlierDecl.Exclusive, ids, partOf)
 	out.Unasked = revertEntries(d.Unasked, earlierDecl.Unasked, ids, partOf)
 	out.Commands = revertEntries(d.Commands, earlierDecl.Commands, ids, func(c PlacementCommands) string { return c.ID })

@@ -58,6 +58,9 @@ type Declaration struct {
 	// DependsOn has, for each of the node's modules, the modules that it names in "after". Only the
 	// control plane sets it. It is not a field of Part, because an agent of 0.1.0 would reject that.
 	DependsOn map[string][]string `json:"depends_on,omitempty"`
+	// Stateful lists the placements whose modules hold data, which their resources need not show. Only the
+	// control plane sets it.
+	Stateful []string `json:"stateful,omitempty"`
 	// Values are template variables, in addition to the node's facts.
 	Values    map[string]string `json:"values,omitempty"`
 	Resources []Resource        `json:"resources"`

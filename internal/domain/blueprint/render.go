@@ -182,6 +182,9 @@ func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resour
 		r.fillGuest(p, filled)
 		markWorkloads(filled, p.DeclaredStopped(), m)
 		d.Parts = append(d.Parts, r.part(p, m, filled))
+		if m.HoldsData() && p.Guest == "" { // a guest's resource says whether its disks are on the node
+			d.Stateful = append(d.Stateful, p.ID)
+		}
 		if len(m.After) > 0 {
 			if d.DependsOn == nil {
 				d.DependsOn = map[string][]string{}

@@ -52,3 +52,28 @@ func TestChecksAndDisks(t *testing.T) {
 		t.Errorf("after = %s, want %s", got, want)
 	}
 }
+
+// After a restore of the database, the declaration on a node is the only record of its data.
+func TestDeclarationShowsDataThatNoResourceHas(t *testing.T) {
+	for fields, want := range map[string]string{
+		"asks: {durable_mib: 1}":          "[{db  replica }]",
+		"hand_over: {evacuate: [drain]}":  "[{db  replica }]",
+		"health: {port: 1, caught_up: /}": "[{db  replica }]",
+		"asks: {memory_mib: 1}":           "[]",
+	} {
+		text := "{module: db, version: 1, place: {replicas: 2}, " + fields + ", resources: [{directory: {path: /srv/db}}]}"
+		m, err := module.Parse("db.yaml", []byte(text))
+		if err != nil {
+			t.Fatal(err)
+		}
+		placed := api.BlueprintPlacement{Placement: api.Placement{ID: "p1", Module: "db", State: api.PlacementPlaced}, Version: 1}
+		node := api.BlueprintNode{ID: "n1", Placements: []api.BlueprintPlacement{placed}}
+		d, err := blueprint.NewRenderer(&api.Blueprint{Modules: []module.Module{m}, Nodes: []api.BlueprintNode{node}}).Declaration("n1")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := fmt.Sprint(d.Data()); got != want {
+			t.Errorf("with %s, the declaration has the data %s, want %s", fields, got, want)
+		}
+	}
+}
