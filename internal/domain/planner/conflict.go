@@ -115,6 +115,25 @@ func (p *plan) handOverWait(mr *moduleRollout, n *node, pl *api.BlueprintPlaceme
 			return "it keeps " + string(ref) + " until " + taker.name + " takes that over"
 		}
 	}
+	return p.newTakerWait(n, pl)
+}
+
+// newTakerWait is handOverWait for a module that has no placement on node n, because its rollout has not reached n yet.
+func (p *plan) newTakerWait(n *node, pl *api.BlueprintPlacement) string {
+	for _, taker := range p.order {
+		m := taker.desired
+		if m == nil || m.Place.Replicas > 0 || !taker.isRollingOut() {
+			continue
+		}
+		isTaker := func(other *api.BlueprintPlacement) bool { return other.Module == taker.name && !other.HasEnded() }
+		if n.anyPlacement(isTaker) || !selectsNode(m, n.input) || p.misfitReason(n, m) != nil {
+			continue
+		}
+		ref := p.updateOf(pl).passesTo(versionChange{from: new(module.Module), to: m})
+		if ref != "" && p.newPlacementWait(taker, n) != "" {
+			return "it keeps " + string(ref) + " until " + taker.name + " takes that over"
+		}
+	}
 	return ""
 }
 

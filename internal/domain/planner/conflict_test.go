@@ -138,6 +138,37 @@ func TestFileStaysIfItsTakerIsRolledBack(t *testing.T) {
 	}
 }
 
+func TestFileStaysUntilANewModuleTakesItOver(t *testing.T) {
+	for _, content := range []string{"OWNER", "same"} {
+		t.Run(content, func(t *testing.T) {
+			file := "{file: {path: /etc/x, template: " + content + "}}"
+			f := appFleet(t, 3, "", eachNode)
+			expectFile := func() {
+				for _, n := range f.nodes {
+					if f.appliedFile(n.ID, "/etc/x") == "-" {
+						t.Fatalf("%s lacks the file:\n%s", n.ID, f.lastReport())
+					}
+				}
+			}
+			taker := func(version int, config string) string {
+				text := ownerModule("b", version, file, "{file: {path: /etc/y, template: "+config+"}}")
+				return strings.Replace(text, "place:", "rollout: {min_healthy: 1m}, place:", 1)
+			}
+			f.want(ownerModule("a", 1, file))
+			f.converge()
+			f.want(ownerModule("a", 2))
+			f.want(taker(1, "bad"))
+			f.runFor(15*time.Minute, f.crashesOn("b", "/etc/y", "bad"), expectFile)
+			f.expectReport("until b takes that over")
+
+			f.want(taker(2, "good"))
+			f.runFor(15*time.Minute, f.crashesOn("b", "/etc/y", "bad"), expectFile)
+			f.expectEverywhere("a", 2)
+			f.expectEverywhere("b", 2)
+		})
+	}
+}
+
 func TestUnchangedFilesCanBeSwapped(t *testing.T) {
 	const x, y = `{file: {path: /etc/x, template: x}}`, `{file: {path: /etc/y, template: y}}`
 	f := appFleet(t, 3, "", eachNode)
