@@ -105,15 +105,24 @@ func ForcedRolloutImpacts(in Input, r api.Rollout) []api.Impact {
 		pending[pl.ID] = pl.Progress == api.ProgressPending
 	}
 	result := findOutcome(in).modules[r.Module]
-	return sumEffects(in, func(_ *node, pl *api.BlueprintPlacement, _ *module.Module) effect {
-		if result != nil && result.endedOn[pl.ID] != "" {
+	return sumEffects(in, func(n *node, pl *api.BlueprintPlacement, _ *module.Module) effect {
+		getsVersion := result != nil && r.Kind == api.RolloutModule && pl.Module == r.Module
+		switch {
+		case result != nil && result.endedOn[pl.ID] != "":
 			return effect{fate: fateEnds, atOnce: true}
+		case getsVersion && isUnselectedReplica(n, pl, result.desired):
+			return effect{fate: fateMoves, atOnce: true} // it leaves before its replacement is up; see leavesFirst
+		case pending[pl.ID]:
+			return effect{fate: fateRestarts, atOnce: true}
 		}
-		if !pending[pl.ID] {
-			return effect{}
-		}
-		return effect{fate: fateRestarts, atOnce: true}
+		return effect{}
 	})
+}
+
+// isUnselectedReplica reports whether pl is a replica on a node that lacks the labels of version m, which may be nil.
+func isUnselectedReplica(n *node, pl *api.BlueprintPlacement, m *module.Module) bool {
+	isReplica := m != nil && m.Place.Replicas > 0 && pl.Guest == ""
+	return isReplica && n.input != nil && !n.isSelected(pl, m)
 }
 
 // usesGrant reports whether a file of m refers to the node's account (grant) at the named external

@@ -106,6 +106,17 @@ func TestForcedRolloutNamesRemovals(t *testing.T) {
 	}
 }
 
+func TestForcedRolloutNamesReplicasThatLeaveFirst(t *testing.T) {
+	f := appFleet(t, 3, "a", `"place":{"replicas":2}`)
+	f.node("n1").Labels = nil
+	f.want(appModule(2, "a", `"place":{"replicas":2,"where":{"role":"app"}}`))
+	f.breakEverywhere("n3")
+	got := planner.ForcedRolloutImpacts(f.input(), *f.appRollout())
+	if len(got) != 1 || got[0].Effect.Interrupted != 1 {
+		t.Errorf("got %+v, want 1 replica that is interrupted", got)
+	}
+}
+
 func TestReviewFindsABlockingMinimum(t *testing.T) {
 	const tight = "place: {each_node: true, where: {role: dns}, minimum: 2}"
 	for _, c := range []struct {
