@@ -245,6 +245,7 @@ func versionObstacles(old, next *outcome) (all []Obstacle) {
 // the change, so that an existing problem does not stop an unrelated change, such as a revocation.
 func refusedEverywhere(mod *moduleState, old, next *outcome) (cause string) {
 	was := module.Find(old.input.Modules, mod.name)
+	fitsSomeNode := mod.desired.Surges() && next.fitsSomeNode(mod.desired)
 	for _, r := range next.modules[mod.name].staying {
 		n, pl := next.resolve(r)
 		if pl.Version == mod.desired.Version {
@@ -258,7 +259,8 @@ func refusedEverywhere(mod *moduleState, old, next *outcome) (cause string) {
 			continue
 		}
 		reason := next.updateBlocker(n, pl, mod.desired)
-		if next.updatesBySurge(&mod.moduleRollout, pl) || next.mayEndByItself(reason, mod.desired) {
+		mayBeReplaced := next.updatesBySurge(&mod.moduleRollout, pl) && fitsSomeNode
+		if mayBeReplaced || next.mayEndByItself(reason, mod.desired) {
 			return ""
 		}
 		oldNode, oldPlacement := old.resolve(r)
@@ -268,6 +270,22 @@ func refusedEverywhere(mod *moduleState, old, next *outcome) (cause string) {
 		}
 	}
 	return cause
+}
+
+// fitsSomeNode reports whether a node meets the requirements of version m and has room for it, or soon may.
+func (p *plan) fitsSomeNode(m *module.Module) bool {
+	p.computeCapacity()
+	for i := range p.nodes {
+		n := &p.nodes[i]
+		if n.seen() == nil || n.hasLeftFleet() {
+			continue
+		}
+		reason := cmp.Or(p.unmetRequirement(n, m), p.capacityShortfall(n, m))
+		if reason == nil || isEndingConflict(reason) || p.mayEndByItself(reason, m) {
+			return true
+		}
+	}
+	return false
 }
 
 // blamesOthers reports whether the node's declaration is invalid only because of other modules' updates.

@@ -117,6 +117,19 @@ func TestForcedRolloutNamesReplicasThatLeaveFirst(t *testing.T) {
 	}
 }
 
+func TestReviewRefusesASurgeThatFitsNoNode(t *testing.T) {
+	const surge = `"place":{"replicas":1},"moves":"surge","asks":{"memory_mib":%d}`
+	for memory, want := range map[int]int{40000: 0, 100000: 1} {
+		f := appFleet(t, 2, "a", fmt.Sprintf(surge, 1))
+		f.node("n1").Reservoir.MemoryMiB = 40000 // only the other node has room for the smaller request
+		before := f.input()
+		f.want(appModule(2, "a", fmt.Sprintf(surge, memory)))
+		if got := planner.ReviewChange(before, f.input()).Obstacles; len(got) != want {
+			t.Errorf("with %d MiB, got the obstacles %+v, want %d", memory, got, want)
+		}
+	}
+}
+
 func TestReviewFindsABlockingMinimum(t *testing.T) {
 	const tight = "place: {each_node: true, where: {role: dns}, minimum: 2}"
 	for _, c := range []struct {
