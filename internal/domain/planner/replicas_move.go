@@ -66,11 +66,31 @@ func (s *replicaSet) replaceDeparting(d *departingReplica) {
 		})
 		defer func() { s.chooser = nil }()
 	}
+	if s.needsDesiredVersion(d) {
+		s.chooser = s.p.newChooser(s.mod, s.mod.desired, s.staying, true, nil)
+		defer func() { s.chooser = nil }()
+		// Each replica that stays has the desired version, or can try it in place.
+		isCanary := !s.mod.isOnHold() && len(s.staying) < s.mod.desired.Rollout.CanarySize()
+		if _, fits := s.chooser.next(); fits && !isCanary {
+			s.p.reportWait(n.subjectOf(pl), departureWaits, pl.Name, n.title(), s.mod.paceReason())
+			return
+		}
+	}
 	replacement := s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+": "+d.reason.String())
 	if replacement == nil {
 		s.reportUnmoved(d)
 		s.cancelMove(d.placementRef)
 	}
+}
+
+// needsDesiredVersion reports whether a replica that the desired version no longer selects can be replaced only by
+// that version, although it is not proven yet, because the version for new replicas fits none of the selected nodes.
+func (s *replicaSet) needsDesiredVersion(d *departingReplica) bool {
+	if d.reason != labelsLost || s.mod.startVersion == s.mod.desired {
+		return false
+	}
+	_, fits := s.nodeChooser().next()
+	return !fits
 }
 
 // leavesFirst reports whether a departing replica leaves although its replacement is not up. That wait

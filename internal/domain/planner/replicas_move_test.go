@@ -1,6 +1,7 @@
 package planner_test
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -174,4 +175,37 @@ func TestVersionFollowsAScaleUpThatLacksRoom(t *testing.T) {
 	f.want(appModule(3, "b", `"place":{"replicas":4}`))
 	f.runFor(2 * time.Minute)
 	f.expectFiles("/etc/app", "b|b")
+}
+
+// newNodesFleet returns a fleet whose next version of app must move from n1 and n2 to n3 and n4, where the running version cannot run.
+func newNodesFleet(t *testing.T, moves, config string) *fleet {
+	const fields = `"place":{"replicas":2,"where":{%q:"1"}}%s`
+	f := newFleet(t)
+	f.budget = api.DefaultBudget
+	for i, label := range []string{"old=1", "old=1", "new=1", "new=1"} {
+		f.add(fmt.Sprint("n", i+1), 0, label)
+	}
+	f.want(appModule(1, "{{ node.labels.old }}", fmt.Sprintf(fields, "old", moves)))
+	f.converge()
+	f.want(appModule(2, config+"{{ node.labels.new }}", fmt.Sprintf(fields, "new", moves)))
+	return f
+}
+
+func TestReplicasMoveToNodesThatOnlyTheNewVersionFits(t *testing.T) {
+	for name, moves := range map[string]string{"default": "", "surge": `,"moves":"surge"`, "restart": `,"moves":"restart"`} {
+		t.Run(name, func(t *testing.T) {
+			f := newNodesFleet(t, moves, "good")
+			f.convergeWithoutRefusal()
+			f.expectOn("app", "n3", "n4")
+			f.expectRollout(api.RolloutCompleted)
+		})
+		t.Run(name+"/a faulty version reaches only the canary", func(t *testing.T) {
+			f := newNodesFleet(t, moves, "bad")
+			f.runFor(20*time.Minute, f.crashesOn("app", "/etc/app", "bad"), func() {
+				if f.on("app", "n2") == nil || f.on("app", "n4") != nil {
+					t.Fatalf("app runs on %v, want n2 and not n4:\n%s", f.where("app"), f.lastReport())
+				}
+			})
+		})
+	}
 }

@@ -219,6 +219,9 @@ func (p *plan) updateInPlace(mr *moduleRollout, r placementRef) {
 		wait(reason)
 		return
 	}
+	if mr.changesVersion() && isUnselectedReplica(n, pl, mod.desired) {
+		return // it gets the version by being replaced, and placeReplicas has reported what that waits for
+	}
 	if reason := p.revisionBlocker(mr, n, pl); reason != nil {
 		if !isEndingConflict(reason) {
 			p.reportRefusal(about, nodeRejectsUpdate, pl.Name, n.title(), mr.describeChange(pl), reason)
