@@ -106,6 +106,30 @@ func TestForcedRolloutNamesRemovals(t *testing.T) {
 	}
 }
 
+func TestForcedRolloutNamesReplicasThatLeaveFirst(t *testing.T) {
+	f := appFleet(t, 3, "a", `"place":{"replicas":2}`)
+	f.node("n1").Labels = nil
+	f.want(appModule(2, "a", `"place":{"replicas":2,"where":{"role":"app"}}`))
+	f.breakEverywhere("n3")
+	got := planner.ForcedRolloutImpacts(f.input(), *f.appRollout())
+	if len(got) != 1 || got[0].Effect.Interrupted != 1 {
+		t.Errorf("got %+v, want 1 replica that is interrupted", got)
+	}
+}
+
+func TestReviewRefusesASurgeThatFitsNoNode(t *testing.T) {
+	const surge = `"place":{"replicas":1},"moves":"surge","asks":{"memory_mib":%d}`
+	for memory, want := range map[int]int{40000: 0, 100000: 1} {
+		f := appFleet(t, 2, "a", fmt.Sprintf(surge, 1))
+		f.node("n1").Reservoir.MemoryMiB = 40000 // only the other node has room for the smaller request
+		before := f.input()
+		f.want(appModule(2, "a", fmt.Sprintf(surge, memory)))
+		if got := planner.ReviewChange(before, f.input()).Obstacles; len(got) != want {
+			t.Errorf("with %d MiB, got the obstacles %+v, want %d", memory, got, want)
+		}
+	}
+}
+
 func TestReviewFindsABlockingMinimum(t *testing.T) {
 	const tight = "place: {each_node: true, where: {role: dns}, minimum: 2}"
 	for _, c := range []struct {
