@@ -53,7 +53,7 @@ type patchRun struct {
 	// kept maps the name of each package that the patch must not change to the reason.
 	kept     map[string]string
 	plan     patchPlan // zero until it is prepared
-	hasBegun bool      // begin has succeeded
+	hasBegun bool      // begin has got the permission
 }
 
 // An unsupportedError says why a machine cannot be patched as asked. Trying again does not help.
@@ -364,9 +364,6 @@ func (r *patchRun) install() error {
 		return err
 	}
 	if err := r.begin(); err != nil {
-		return err
-	}
-	if err := r.removeOldKernels(); err != nil {
 		return err
 	}
 	pending, before, err := r.pendingUpdates()

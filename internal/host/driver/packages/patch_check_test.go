@@ -83,3 +83,21 @@ func TestAptCheckFindsWhatWouldFailAfterTheDrain(t *testing.T) {
 	h.instruction.Accepted = []string{"room:/usr"}
 	expect()
 }
+
+func TestAptPatchRemovesOldKernelsBeforeItRepairsDpkg(t *testing.T) {
+	t.Parallel()
+	const old, newer, newest = "linux-image-0.1.0", "linux-image-99.1.0", "linux-image-99.2.0"
+	var controls []string
+	for _, name := range []string{old, newer, newest} {
+		controls = append(controls, deb(name, "1", "#!/bin/sh", "mkdir -p $DPKG_ROOT/boot; touch $DPKG_ROOT/boot/vmlinuz-"+strings.TrimPrefix(name, "linux-image-")))
+	}
+	h := newAptPatchHost(t, append(controls, deb("lib", "1"))...)
+	h.inRoot("export APT_CONFIG=$PWD/apt.conf; apt-mark auto 'linux-*'")
+	// The update's script fails for as long as the old kernel takes up room.
+	h.offer(deb("lib", "2", "#!/bin/sh", "! test -e $DPKG_ROOT/etc/"+old+".conf"))
+	h.succeed(api.OrderPrepare)
+	h.fail(api.OrderInstall, "dpkg did not finish")
+
+	h.instruction = api.Order{Rollout: "second", Repair: true, Remove: api.Leftovers{Kernels: []string{old}}}
+	h.complete("lib=2 linux-image-99.1.0=1 linux-image-99.2.0=1")
+}

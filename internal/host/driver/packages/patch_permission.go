@@ -28,10 +28,23 @@ func (p *Driver) SupervisedBy(s Supervisor) *Driver {
 	return p
 }
 
-// begin must precede every step of an installation that cannot be undone. It waits for the package manager's
-// lock first, so that the patch can still be withdrawn while another program holds that.
+// begin must precede every step of an installation that cannot be undone. It gets the permission, and then
+// removes the old kernels, because even the repair of an interrupted run of dpkg may need their room.
 func (r *patchRun) begin() error {
-	if r.hasBegun || r.supervisor.Begin == nil {
+	if r.hasBegun {
+		return nil
+	}
+	if err := r.awaitPermission(); err != nil {
+		return err
+	}
+	r.hasBegun = true
+	return r.removeOldKernels()
+}
+
+// awaitPermission asks the supervisor whether the installation may begin. It waits for the package manager's
+// lock first, so that the patch can still be withdrawn while another program holds that.
+func (r *patchRun) awaitPermission() error {
+	if r.supervisor.Begin == nil {
 		return nil
 	}
 	for r.IsRunning() {
@@ -41,7 +54,5 @@ func (r *patchRun) begin() error {
 		}
 	}
 	r.supervisor.waitFor("")
-	err := r.supervisor.Begin()
-	r.hasBegun = err == nil
-	return err
+	return r.supervisor.Begin()
 }
