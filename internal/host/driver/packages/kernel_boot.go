@@ -85,17 +85,17 @@ func (p *Driver) readInitramfs(release string) (file turncheck.Initramfs) {
 	switch {
 	case isUnchanged && release == runningKernel():
 		file.HasBooted = true
-	case !isUnchanged && spaceErr == nil && space.IsFull():
-		file.Damage = "its file system is full"
-	case !p.exists(initramfsLister):
-		file.Unread = "lsinitramfs is not installed"
-	default: // the file stays incomplete when space is freed
+	case p.exists(initramfsLister):
 		out, err := tool.Run([]string{filepath.Join(p.root, initramfsLister), path}, initramfsTimeout, nil)
 		if _, hasFailed := errors.AsType[*exec.ExitError](err); hasFailed {
 			file.Damage = fmt.Sprintf("lsinitramfs cannot read it (%v)", tool.WithOutput(err, out))
 		} else if err != nil {
 			file.Unread = err.Error()
 		}
+	case !isUnchanged && spaceErr == nil && space.IsFull():
+		file.Damage = "its file system is full"
+	default:
+		file.Unread = "lsinitramfs is not installed"
 	}
 	return file
 }

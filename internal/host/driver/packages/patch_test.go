@@ -15,6 +15,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/turncheck"
 	"muster.internal/internal/host/driver/packages/packagetest"
 	"muster.internal/internal/host/hosttest"
 	"muster.internal/internal/testbed"
@@ -356,7 +358,7 @@ func TestPatchInside(t *testing.T) {
 			t.Cleanup(func() { hosttest.Sh(t, "umount "+dir) })
 			hosttest.Sh(t, "! cat /dev/zero >"+dir+"/filler")
 			h.instruction.Rollout = string(stage)
-			h.fail(stage, "a disk is full", "free some space", "old kernels")
+			h.fail(stage, "a disk is full", "free some space")
 			hosttest.Sh(t, "rm "+dir+"/filler")
 		}
 		h.instruction.Repair = true
@@ -368,7 +370,21 @@ func TestPatchInside(t *testing.T) {
 		hosttest.Sh(t, "mkdir "+boot+" && mount -t tmpfs -o size=2m tmpfs "+boot)
 		t.Cleanup(func() { hosttest.Sh(t, "umount "+boot) })
 		h.offer(deb("linux-image-amd64", "2", "#!/bin/sh", "cd "+boot+"; touch vmlinuz-"+newer+"; cat /dev/zero >initrd.img-"+newer+"; true"))
-		h.fail(api.OrderInstall, "its file system is full")
+		h.succeed(api.OrderInstall)
+		expectFaults := func(want string) {
+			t.Helper()
+			var c turncheck.Check
+			h.packages.CheckKernel(&c)
+			got := strings.Join(display.RequirementFaults(c.Requirements), "; ")
+			if !strings.Contains(got, want) || want == "" && got != "" {
+				t.Errorf("got the faults %q, want %q", got, want)
+			}
+		}
+		expectFaults("its file system is full")
+
+		// A file that can be read is complete, and the patch that removes old kernels must not halt for it.
+		h.inRoot("mkdir -p usr/bin && ln -s /bin/true usr/bin/lsinitramfs")
+		expectFaults("")
 	})
 	t.Run("dnf", testDnfPatch)
 }
