@@ -84,23 +84,27 @@ func (r *Runner) awaitTurn(ctx context.Context, limit time.Duration, isDone func
 // obstacleInterval is how often a waiting order checks whether it can go on.
 const obstacleInterval = 2 * time.Second
 
-// awaitClear waits until no turn of an apply is running, the drain has stopped its workloads, and obstacle
-// returns "". It has no deadline, because the rollout withdraws an order that waits too long.
-func (r *Runner) awaitClear(obstacle func() string) error {
-	isClear := func() bool {
-		r.mu.Lock()
-		isApplying, stopping := r.isApplying, ""
-		if r.stopping != "" {
-			stopping = string(r.stopping) + " to stop"
-		}
-		r.mu.Unlock()
-		if isApplying {
-			return false
-		}
-		what := cmp.Or(stopping, obstacle())
-		r.WaitFor(what)
-		return what == ""
+// isClear reports whether no turn of an apply is running, the drain has stopped its workloads, and obstacle
+// returns "". It also records what the current order waits for.
+func (r *Runner) isClear(obstacle func() string) bool {
+	r.mu.Lock()
+	isApplying, stopping := r.isApplying, ""
+	if r.stopping != "" {
+		stopping = string(r.stopping) + " to stop"
 	}
+	r.mu.Unlock()
+	if isApplying {
+		return false
+	}
+	what := cmp.Or(stopping, obstacle())
+	r.WaitFor(what)
+	return what == ""
+}
+
+// awaitClear waits until isClear is true. It has no deadline, because the rollout withdraws an order that
+// waits too long.
+func (r *Runner) awaitClear(obstacle func() string) error {
+	isClear := func() bool { return r.isClear(obstacle) }
 	for r.Abandoned().Err() == nil && r.ctx.Err() == nil {
 		if done, _ := r.awaitTurn(r.Abandoned(), obstacleInterval, isClear); done {
 			return nil

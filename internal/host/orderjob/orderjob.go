@@ -67,7 +67,7 @@ type Runner struct {
 type job struct {
 	order    api.Order
 	report   api.OrderReport
-	ctx      context.Context // ends if the order is dropped, which never happens once it has begun
+	ctx      context.Context // ends if the order is dropped, which never happens in api.OrderBegun
 	abandon  context.CancelFunc
 	isDenied bool // the control plane has refused the permission
 }
@@ -185,21 +185,41 @@ func (r *Runner) carryOut(j *job) *api.OrderResult {
 // checkAndReboot reboots the machine once nothing is in the way, if it passes its check. It returns nil
 // when the shutdown stops the agent.
 func (r *Runner) checkAndReboot(o api.Order) *api.OrderResult {
-	// The check can take minutes. Work that begins meanwhile may change what it has read, and has to be
-	// awaited before the permission, while the order can still be withdrawn.
-	var result *api.OrderResult
-	for result == nil || r.config.System.RebootObstacle() != "" {
-		if err := r.awaitClear(r.config.System.RebootObstacle); err != nil {
+	// The check and the request for permission can each take minutes. Work that begins meanwhile may change what
+	// the check has read, and may outlast the node's drain. So the order starts over, and can be withdrawn again.
+	obstacle := r.config.System.RebootObstacle
+	for {
+		if err := r.awaitClear(obstacle); err != nil {
 			return &api.OrderResult{Error: err.Error()}
 		}
-		result = r.check(o, api.OrderResult{NeedsTurn: true})
+		result := r.check(o, api.OrderResult{NeedsTurn: true})
+		if obstacle() != "" {
+			continue
+		}
+		if result.Error != "" {
+			return result
+		}
+		if err := r.Permit(); err != nil {
+			return &api.OrderResult{Error: err.Error()}
+		}
+		if err := r.config.System.RemoveOldRoots(o); err != nil {
+			return &api.OrderResult{Error: err.Error()}
+		}
+		if r.isClear(obstacle) {
+			return r.reboot()
+		}
+		r.mu.Lock()
+		r.active.report.Phase = api.OrderAccepted
+		r.mu.Unlock()
 	}
-	if result.Error != "" {
-		return result
+}
+
+// reboot reboots the machine. It returns nil when the shutdown stops the agent.
+func (r *Runner) reboot() *api.OrderResult {
+	if err := r.config.System.Reboot(); err != nil {
+		return &api.OrderResult{Error: "its reboot command failed: " + err.Error()}
 	}
-	if err := r.reboot(o); err != nil {
-		return &api.OrderResult{Error: err.Error()}
-	}
+	r.config.Log("rebooting at an operator's request")
 	if r.config.Clock.Sleep(r.ctx, maxShutdownTime) != nil {
 		return nil
 	}
@@ -209,24 +229,6 @@ func (r *Runner) checkAndReboot(o api.Order) *api.OrderResult {
 // maxShutdownTime is how long a shutdown can take to stop the agent. systemd's reboot.target forces the reboot
 // after 30 minutes, so an agent that runs any longer knows that the reboot was canceled.
 const maxShutdownTime = 35 * time.Minute
-
-// reboot reboots the machine once the control plane has permitted it.
-func (r *Runner) reboot(o api.Order) error {
-	if err := r.Permit(); err != nil {
-		return err
-	}
-	if err := r.config.System.RemoveOldRoots(o); err != nil {
-		return err
-	}
-	if err := r.awaitClear(r.config.System.RebootObstacle); err != nil { // the answer may have taken long
-		return err
-	}
-	if err := r.config.System.Reboot(); err != nil {
-		return errors.New("its reboot command failed: " + err.Error())
-	}
-	r.config.Log("rebooting at an operator's request")
-	return nil
-}
 
 // errDropped ends an order that no longer stands.
 var errDropped = errors.New("the order was withdrawn")

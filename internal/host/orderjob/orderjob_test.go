@@ -193,6 +193,29 @@ func TestWorkThatBeginsDuringTheCheckIsAwaitedAndCheckedToo(t *testing.T) {
 	})
 }
 
+func TestRebootThatIsHeldUpAfterItsPermissionStartsOver(t *testing.T) {
+	for _, isWithdrawn := range []bool{false, true} {
+		testbed.Synctest(t, func(t *testing.T) {
+			b := newBench(t, nil)
+			b.isDown = true
+			b.poll(reboot)
+			b.isDown, b.obstacle = false, "apt"
+			b.poll(reboot)
+			b.expect(t, "ask", api.OrderReport{ID: "r", Phase: api.OrderAccepted, WaitsFor: "apt"})
+			if isWithdrawn {
+				b.poll()
+				b.obstacle = ""
+				b.poll()
+				b.expect(t, "ask")
+				return
+			}
+			b.obstacle, b.duringCheck = "", func() { b.events = append(b.events, "check") }
+			b.poll(reboot)
+			b.expect(t, "ask check ask reboot", api.OrderReport{ID: "r", Phase: api.OrderBegun})
+		})
+	}
+}
+
 func TestRootsAreRemovedOnlyAfterTheCheckAndThePermission(t *testing.T) {
 	testbed.Synctest(t, func(t *testing.T) {
 		b, o := newBench(t, nil), reboot
