@@ -27,16 +27,17 @@ type Kernels struct {
 func (k Kernels) defaultEntry() string {
 	var once, saved, configured string
 	for line := range strings.Lines(k.Loader) {
-		line = strings.TrimSpace(line)
+		statement := strings.TrimSpace(line)
 		for _, setting := range []struct {
-			prefix string
-			value  *string
+			text, prefix string
+			value        *string
 		}{
-			{"next_entry=", &once}, {"saved_entry=", &saved}, {"set default=", &configured}, // GRUB
-			{"default ", &configured}, // systemd-boot
+			{line, "next_entry=", &once}, {line, "saved_entry=", &saved}, // grubenv; an indented line is in a function of grub.cfg
+			{statement, "set default=", &configured}, // grub.cfg
+			{statement, "default ", &configured},     // systemd-boot
 		} {
-			if value, found := strings.CutPrefix(line, setting.prefix); found {
-				*setting.value = strings.Trim(value, `"' `)
+			if value, found := strings.CutPrefix(setting.text, setting.prefix); found {
+				*setting.value = strings.Trim(value, "\"' \n")
 			}
 		}
 	}

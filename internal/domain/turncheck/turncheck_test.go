@@ -78,6 +78,7 @@ func TestKernel(t *testing.T) {
 
 func TestOldKernels(t *testing.T) {
 	const grub = "if [ \"${next_entry}\" ] ; then\n set default=\"${next_entry}\"\n set next_entry=\nelse\n set default=\"%\"\nfi\n"
+	const saveDefault = "function savedefault {\n  if [ -z \"${boot_once}\" ]; then\n    saved_entry=\"${chosen}\"\n  fi\n}\n" // GRUB 2.06 writes it
 	withDefault := func(entry string) string { return strings.Replace(grub, "%", entry, 1) }
 	entry := func(release string) string {
 		return "menuentry 'Debian' {\n\tinsmod ext2\n\tlinux\t/vmlinuz-" + release + " ro\n}\n"
@@ -93,6 +94,7 @@ func TestOldKernels(t *testing.T) {
 		{"an old one is the default", "6.1.0-12", withDefault("Advanced>Linux 6.1.0-10"), "6.1.0-1 6.1.0-9"},
 		{"an old one is saved", "6.1.0-12", withDefault("${saved_entry}") + "saved_entry=gnulinux-6.1.0-9-advanced", "6.1.0-1 6.1.0-10"},
 		{"the first entry is saved", "6.1.0-12", withDefault("${saved_entry}") + "saved_entry=gnulinux-simple-f00", "6.1.0-1 6.1.0-9 6.1.0-10"},
+		{"no entry is saved", "6.1.0-12", withDefault("${saved_entry}") + saveDefault, "6.1.0-1 6.1.0-9 6.1.0-10"},
 		{"an old one boots once", "6.1.0-12", withDefault("0") + "next_entry=gnulinux-6.1.0-1-advanced", "6.1.0-9 6.1.0-10"},
 		{"systemd-boot has a default", "6.1.0-12", "default f00-6.1.0-9.conf", "6.1.0-1 6.1.0-10"},
 		{"the default is a number", "6.1.0-12", withDefault("1>4"), ""},
