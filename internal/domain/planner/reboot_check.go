@@ -29,7 +29,7 @@ func (rr *rebootRollout) recordCheck(entry *api.RolloutNode, n *node, check api.
 // checkWait returns "" if a node has passed its check recently. Otherwise it has the node prepare again, and
 // returns a text that says what the rollout is waiting for.
 func (rr *rebootRollout) checkWait(entry *api.RolloutNode, n *node) string {
-	if entry.Order.Stage == api.OrderInstall {
+	if entry.Order.Stage == api.OrderInstall && n.input.Policy == api.PolicyQuiesce {
 		return "" // it is still drained after a failed installation, and another order would end that drain
 	}
 	awaitsClients := slices.ContainsFunc(n.planned.Placements, func(pl api.BlueprintPlacement) bool { return pl.Unlisted != "" })

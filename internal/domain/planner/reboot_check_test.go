@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 var failedCheck = api.OrderResult{Error: "it did not pass its check", Check: api.TurnCheck{
@@ -51,6 +52,24 @@ func TestPatchChecksAgainOnceItsVersionsAreChosen(t *testing.T) {
 	p.answer(api.OrderPrepare, failedCheck, "n1")
 	p.expect(api.RolloutHalted, "failed")
 	p.expectReport("before its turn: /boot is full; to accept that")
+}
+
+func TestNodeThatServesAfterAFailedInstallationIsCheckedBeforeItsNextDrain(t *testing.T) {
+	p := newPatching(t, 1, eachNode)
+	p.settle(time.Minute)
+	p.answer(api.OrderPrepare, hasUpdates, "n1")
+	p.expect(api.RolloutProgressing, "installing")
+	p.answer(api.OrderInstall, api.OrderResult{Error: "a script failed"}, "n1")
+	p.expect(api.RolloutHalted, "failed")
+	first := p.rollout().Nodes[0].Check.PassedAt
+
+	p.node("n1").Policy = api.PolicyInService
+	p.settle(time.Hour)
+	p.raise(lifecycle.ResumeRollout)
+	p.expect(api.RolloutProgressing, "installing")
+	if got := p.rollout().Nodes[0].Check.PassedAt; !got.After(first) {
+		t.Errorf("the node was drained with its check from %v, want a new check", got)
+	}
 }
 
 func TestRecurringPatchRemovesReportedKernelsAndSkipsAFailedCheck(t *testing.T) {
