@@ -111,7 +111,7 @@ func recoveryResume(a *cmdutil.App) *cobra.Command {
 		Use:   "resume",
 		Short: "End recovery mode",
 		Long: `End recovery mode. API keys, booters and the planner work again. Held nodes stay held,
-so this removes nothing from them.`,
+so this removes nothing from them. Unfinished reboots and patches are paused.`,
 		Example:     `  muster admin recovery resume`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {

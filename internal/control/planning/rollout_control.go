@@ -107,6 +107,19 @@ func (s *Service) SavePause(ctx context.Context, now time.Time, by api.Caller, r
 	})
 }
 
+// PauseReboots pauses the running rollouts of reboots, patches and image upgrades, for the given reason.
+func (s *Service) PauseReboots(t *store.Tx, reason string) error {
+	return s.editRollouts(t, nil, func(t *store.Tx, b *api.Blueprint) error {
+		b.Reason = "reboots and patches were paused, because " + reason
+		for i := range b.Rollouts {
+			if r := &b.Rollouts[i]; r.Kind == api.RolloutReboot && r.State.Running() {
+				r.State, r.Reason, r.ProgressAt = api.RolloutPaused, reason, t.Now
+			}
+		}
+		return nil
+	})
+}
+
 // ResumeRollout continues a rollout. With r.Force the rollout ignores the disruption budget, and the
 // impact of that must be confirmed.
 func (op Operations) ResumeRollout(ctx context.Context, ref string, r api.ResumeRolloutRequest) (api.Rollout, error) {

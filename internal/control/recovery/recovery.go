@@ -227,6 +227,10 @@ func (s *Service) SaveResumption(ctx context.Context, now time.Time, by api.Call
 		if !st.Active {
 			return nil
 		}
+		// A reboot or patch cannot be taken back, so a person has to say that it is still wanted.
+		if err := s.planning.PauseReboots(t, "the database went back in time, and may have lost what became of this rollout"); err != nil {
+			return err
+		}
 		e, row, err := t.NextAuditEntry(actionResume, "store", db.Detail{"restored_seq": st.RestoredSeq, "lost_seq": st.Lost.Seq})
 		if err != nil {
 			return err

@@ -357,6 +357,37 @@ func checkWithdrawal(r *orderRig, kind, phase, how, fault string) {
 	}
 }
 
+// The restored database does not know that the rollout was undone, or that it has completed.
+func TestRestorePausesRebootsAndPatches(t *testing.T) {
+	for _, kind := range []string{"patch", "reboot", "upgrade"} {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			r, ctx := newOrderRig(t), t.Context()
+			rollout := Must[api.Rollout](t)(r.start(kind)).ID
+			r.reach("waiting")
+			restore := r.backUp()
+			r.withdraw("undo", rollout)
+			r.settle()
+
+			restore()
+			MustSucceed(t, r.plane.Load().Recovery.SaveResumption(ctx, r.now(), Ada))
+			r.tick()
+			accept := api.AcceptRollbackRequest{Nodes: []string{r.agent.NodeID}, Confirm: []string{"own/" + r.node().Hostname}}
+			MustSucceed(t, r.admin().AcceptRollback(ctx, accept))
+			r.settle()
+			if got := Must[api.RolloutDetail](t)(r.admin().Rollout(ctx, rollout)).State; got != api.RolloutPaused {
+				t.Errorf("the rollout is %s after the restore, want paused", got)
+			}
+			if got := r.installations.Load() + r.reboots.Load(); got != 0 {
+				t.Fatalf("got %d installations and reboots after the restore, want none", got)
+			}
+
+			MustSucceed(t, ErrorOf(r.admin().ResumeRollout(ctx, rollout, api.ResumeRolloutRequest{})))
+			r.until("the resumed work", func() bool { return r.installations.Load()+r.reboots.Load() > 0 })
+		})
+	}
+}
+
 // After a restore, a node that the database has as drained may be running its workloads again.
 func TestRebootWaitsForTheLatestDeclaration(t *testing.T) {
 	r := newOrderRig(t)
