@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -99,6 +100,15 @@ func nodeReachesPolicy(f api.Fleet, n *api.Node) cmdutil.Condition {
 			// Keep waiting, and say what holds the node up.
 			return cmdutil.WithPolicyBlocker(ctx, f, d, "node "+n.Name()+" to "+goal)
 		}
+		// Whoever waits for a drain may switch the machine off next.
+		if policy == api.PolicyQuiesce && slices.ContainsFunc(d.Commands, usesDrain) {
+			return "node " + n.Name() + " to finish its patch or reboot", nil
+		}
 		return "", nil
 	}
+}
+
+// usesDrain reports whether c is an installation or a reboot that a drained node is carrying out, or is about to.
+func usesDrain(c api.NodeCommand) bool {
+	return c.Kind.NeedsDrain() && c.Turn == nil && c.Error == ""
 }

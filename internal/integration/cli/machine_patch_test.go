@@ -70,6 +70,17 @@ func TestPatchThatHasBegunIsNotReportedAsUndone(t *testing.T) {
 	}
 }
 
+func TestDrainWaitsForAnInstallation(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1, func(c *dev.Config) {
+		c.SecurityUpdates = true
+		c.Delays = func(int) dev.Delays { return dev.Delays{Packages: 1000 * time.Hour} }
+	})
+	f.Succeed("machine patch web1 --yes")
+	f.Eventually("machine show web1", "and cannot be canceled")
+	f.EventuallyExits(cmdutil.ExitFailed, "machine drain web1 --yes --wait --timeout 1s", "node web1 to finish its patch or reboot")
+}
+
 func TestPatchHaltsWhileMirrorIsDown(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 1, func(c *dev.Config) { c.SecurityUpdates = true })
