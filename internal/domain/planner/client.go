@@ -224,7 +224,7 @@ func (p *plan) clientWait(l *leaver, r placementRef) (reason string, needsPerson
 	if isCurrent || canDoWithout {
 		return "", false
 	}
-	obstacle, command := p.listObstacle(n, pl, key)
+	obstacle, command := p.listObstacle(n, r.at, key)
 	switch {
 	case obstacle == "" && !n.input.Disconnected:
 		return listIsComing, false
@@ -286,6 +286,9 @@ func (p *plan) inspectList(l *leaver, r placementRef, key string) (isCurrent, ha
 	n, pl := p.resolve(r)
 	isLive := func(id string) bool { return l.live[id] != nil && id != pl.ID }
 	if digest, isPinned := pl.Inputs[key]; isPinned {
+		if c, hasFailed := p.failedList(n, r.at, key); hasFailed {
+			digest = c.From
+		}
 		members := p.membersOf(digest)
 		hasLive = slices.ContainsFunc(members, func(m api.GroupMember) bool { return isLive(m.ID) })
 		hasLeaver := slices.ContainsFunc(members, func(m api.GroupMember) bool { return m.ID == l.pl.ID })
@@ -301,9 +304,26 @@ func (p *plan) inspectList(l *leaver, r placementRef, key string) (isCurrent, ha
 	return isApplied && l.pl.Unlisted != "", hasLive
 }
 
-// listObstacle says what keeps client pl, on node n, from getting a new list with the given key, and which command
-// ends that. Both are "" if the list is on its way.
-func (p *plan) listObstacle(n *node, pl *api.BlueprintPlacement, key string) (obstacle, command string) {
+// failedList returns the change of the list with the given key, if the node's placement at the given index has been
+// given that list and could not be applied. After a failed reload, for example, its process still uses the earlier
+// list. A forced rollout ignores such a failure.
+func (p *plan) failedList(n *node, at int, key string) (c api.InputChange, hasFailed bool) {
+	pl, seen := &n.planned.Placements[at], n.currentReport(at)
+	if seen == nil || !seen.Failed {
+		return c, false
+	}
+	i := slices.IndexFunc(pl.Changes, func(c api.InputChange) bool { return c.Name == key && isInEffect(pl, c) })
+	if i < 0 {
+		return c, false
+	}
+	mr := p.moduleState(pl.Module).findRollout(pl.Changes[i].Rollout)
+	return pl.Changes[i], mr != nil && mr.isRollingOut() && !mr.isForced()
+}
+
+// listObstacle says what keeps the client at the given index of node n from getting a new list with the given key, and
+// which command ends that. Both are "" if the list is on its way.
+func (p *plan) listObstacle(n *node, at int, key string) (obstacle, command string) {
+	pl := &n.planned.Placements[at]
 	if n.isConfigPaused() {
 		return configPausedReason, "machine config resume " + n.planned.ID
 	}
@@ -315,7 +335,8 @@ func (p *plan) listObstacle(n *node, pl *api.BlueprintPlacement, key string) (ob
 	if mr == nil {
 		return "", ""
 	}
-	hasFailed := mr.isOnHold() && mr.rollout.FailedPlacement == pl.ID
+	_, isUnapplied := p.failedList(n, at, key)
+	hasFailed := isUnapplied || mr.isOnHold() && mr.rollout.FailedPlacement == pl.ID
 	if isInEffect(pl, pl.Changes[i]) && !hasFailed {
 		return "", ""
 	}

@@ -277,3 +277,21 @@ func TestRestartConfirmsTheMembersOfAnOutdatedList(t *testing.T) {
 	}
 	f.expectReport("waiting to confirm the health of db")
 }
+
+func TestClientWhoseReloadFailsHoldsItsBackend(t *testing.T) {
+	f := listFleet(t, 3, "reload_on")
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.runFor(5*time.Minute, func() {
+		if f.appliedFile("n3", "/etc/app") != "10.0.0.1" {
+			f.hosts["n3"].unhealthy[f.on("app", "n3").ID] = applyFailed
+			f.collectInventory("n3")
+		}
+	})
+	f.expectReport("app-n3 on n3 knows no other live address of db, and the rollout of list db to app is halted")
+
+	clear(f.hosts["n3"].unhealthy)
+	f.runFor(2 * time.Minute)
+	if got, want := f.where("db"), []string{"n2"}; !slices.Equal(got, want) {
+		t.Errorf("after the reload has worked, db runs on %v, want %v:\n%s", got, want, f.lastReport())
+	}
+}
