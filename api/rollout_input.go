@@ -17,7 +17,8 @@ type InputChange struct {
 	// Name is a key of BlueprintPlacement.Inputs, such as "values.workers" or "peers". For a secret it is
 	// the template variable, such as "secret_password", and the values are the secret's version numbers.
 	Name string `json:"name"`
-	// From is the last value with which the placement was known to work, and To is the desired value.
+	// From is the last value with which the placement was known to work, or a later one that took access away.
+	// To is the desired value.
 	From string `json:"from,omitempty"`
 	To   string `json:"to,omitempty"`
 	// Undone is set once the change was rolled back. The placement then gets From, although To is still

@@ -321,7 +321,9 @@ func (t *inputTracker) nextChange(n *node, pl *api.BlueprintPlacement, name stri
 	}
 	isUnproven := pl.Unverified != nil && !old.AppliedAt.IsZero()
 	if isUnproven {
-		c.From = old.From
+		if !t.mod.findRollout(old.Rollout).rollout.Revokes { // an undo must not return what that has revoked
+			c.From = old.From
+		}
 	} else if current == c.To {
 		c.From = t.replacedSecret(c)
 		if c.From == "" {

@@ -427,3 +427,18 @@ func TestValueIsJudgedWhereAHaltedVersionWorks(t *testing.T) {
 		t.Errorf("n1 has %q, want %q:\n%s", got, want, f.lastReport())
 	}
 }
+
+func TestUndoStopsAtAnUnverifiedRevocation(t *testing.T) {
+	f := appFleet(t, 1, "", eachNode)
+	f.want(`{module: app, version: 2, place: {each_node: true}, values: {mode: admins}, resources: [
+		{user: {name: ann, groups: [users, "{{ values.mode }}"]}}, {file: {path: /etc/app, template: "{{ values.mode }}"}}]}`)
+	f.converge()
+	f.setValue("users", "n1")
+	f.runFor(5 * time.Second)
+	f.setValue("guests", "n1")
+	f.runFor(time.Minute)
+
+	f.operate(lifecycle.UndoRollout, isInputRollout)
+	f.runFor(time.Minute)
+	f.expectFiles("/etc/app", "users")
+}
