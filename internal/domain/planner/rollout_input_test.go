@@ -442,3 +442,14 @@ func TestUndoStopsAtAnUnverifiedRevocation(t *testing.T) {
 	f.runFor(time.Minute)
 	f.expectFiles("/etc/app", "users")
 }
+
+func TestLostLabelPassesAHaltedVersion(t *testing.T) {
+	f := appFleet(t, 3, "good", `"place":{"each_node":true,"where":{"role":"app"}}`)
+	crashes := f.crashesOn("app", "/etc/app", "bad")
+	f.want(appModule(2, "bad", `"place":{"each_node":true,"where":{"role":"app"}}`+noRollback))
+	f.runFor(12*time.Minute, crashes)
+	f.node("n3").Labels = nil
+	f.runFor(time.Minute, crashes)
+	f.expectRollout(api.RolloutHalted)
+	f.expectFiles("/etc/app", "bad|good|-")
+}

@@ -402,12 +402,23 @@ func (p *plan) removeUnselected(mod *moduleState, r placementRef, reasonText str
 	p.countRemovals(mod)
 	switch {
 	case mod.isForced():
-	case mod.isOnHold() && mod.rollout.From.Version != 0 && !n.isUnhealthy(r.at):
+	case p.holdsRemoval(mod, n) && !n.isUnhealthy(r.at):
 		return mod.holdReason()
 	case n.needsBudget(r.at) && !p.isWithdrawn(pl, api.WithdrawForRemoval) && mod.removing >= mod.batchSize():
 		return "waiting for other placements to be removed"
 	}
 	return p.stopPlacement(forUnselect, r, reasonText)
+}
+
+// holdsRemoval reports whether the rollout of the module's version is on hold, and may be why node n is no longer
+// selected. If the earlier version does not select n either, its labels have changed, which is another change.
+func (p *plan) holdsRemoval(mod *moduleState, n *node) bool {
+	if !mod.isOnHold() || mod.isFirst() {
+		return false
+	}
+	earlier := p.versions[versionKey{mod.name, mod.rollout.From.Version}]
+	isRollback := mod.rollout.RollbackOf != "" // its earlier version has the new rule too
+	return earlier == nil || isRollback || selectsNode(earlier, n.input)
 }
 
 // countRemovals counts the module's placements that are being removed into mod.removing, unless it has
