@@ -76,27 +76,28 @@ func (p *plan) missingRevocations(n *node, pl *api.BlueprintPlacement) (added []
 }
 
 // withholdRevoked takes from placement r the SSH keys and groups that a new label or value revokes, once the
-// rollout of that change has stalled. They stay withheld until the placement has the value, or it changes again.
+// rollout of that change has stalled, or has completed without r and so can no longer stall. They stay withheld
+// until the placement has the value, or it changes again.
 func (p *plan) withholdRevoked(mod *moduleState, r placementRef) {
 	n, pl := p.resolve(r)
 	if len(pl.Changes)+len(pl.Revocations) == 0 {
 		return
 	}
-	revised, isStalled := *pl, false
+	revised, isOverdue := *pl, false
 	for _, c := range pl.Changes {
 		if mr := mod.findRollout(c.Rollout); mr != nil && mr.rollout.Revokes {
 			revised.SetInput(c.Name, c.To)
-			isStalled = isStalled || mr.rollout.State == api.RolloutStalled
+			isOverdue = isOverdue || mr.rollout.State == api.RolloutStalled || mr.rollout.State == api.RolloutCompleted
 		}
 	}
-	if !isStalled && len(pl.Revocations) == 0 {
+	if !isOverdue && len(pl.Revocations) == 0 {
 		return
 	}
 	all := slices.DeleteFunc(slices.Clone(pl.Revocations), blueprint.FollowsInputs)
 	for _, access := range p.lostAccess(pl, &revised) {
 		revocation := resource.Revocation{Access: access}
 		isAccount := access.Key == "" && access.Group == "" // other resources may need it
-		if !isAccount && (isStalled || slices.Contains(pl.Revocations, revocation)) {
+		if !isAccount && (isOverdue || slices.Contains(pl.Revocations, revocation)) {
 			all = append(all, revocation)
 		}
 	}

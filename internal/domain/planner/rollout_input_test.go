@@ -453,3 +453,24 @@ func TestLostLabelPassesAHaltedVersion(t *testing.T) {
 	f.expectRollout(api.RolloutHalted)
 	f.expectFiles("/etc/app", "bad|good|-")
 }
+
+func TestRevocationReachesANodeThatReturnsWithoutRoomForARestart(t *testing.T) {
+	f := appFleet(t, 3, "", eachNode)
+	f.want(strings.Replace(groupModule(2, "one"), eachNode, `"place":{"each_node":true,"minimum":1}`, 1))
+	f.converge()
+	f.node("n3").Disconnected, f.hosts["n3"].dead = true, true
+	f.setValue("guests", "n1", "n2", "n3")
+	f.runFor(2 * time.Minute)
+	f.expectInputRollouts("value mode completed")
+
+	f.breakApp("n1")
+	f.breakApp("n2")
+	f.deploy()
+	f.node("n3").Disconnected, f.hosts["n3"].dead = false, false
+	f.runFor(time.Minute)
+	f.expectFiles("/etc/app", "one guests|one guests|one ok")
+	d := f.applied("n3")
+	if got := d.Find("user:ann").User.Groups; len(got) > 0 {
+		t.Errorf("ann has the groups %v on n3, want none", got)
+	}
+}
