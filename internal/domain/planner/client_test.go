@@ -295,3 +295,17 @@ func TestClientWhoseReloadFailsHoldsItsBackend(t *testing.T) {
 		t.Errorf("after the reload has worked, db runs on %v, want %v:\n%s", got, want, f.lastReport())
 	}
 }
+
+func TestCutOffClientsDoNotWaitForTheCanaryOfAVersion(t *testing.T) {
+	f := listFleet(t, 5, "restart_on")
+	crashes := f.crashesOn("app", "/etc/app", "bad")
+	f.want(appModule(3, "bad {{ module.db.addresses }}", clientOfDB))
+	f.runFor(5*time.Second, crashes)
+	f.node("n1").Policy, f.hosts["n1"].dead = api.PolicyExpunged, true
+	f.runFor(2*time.Minute, crashes)
+	for _, id := range []string{"n4", "n5"} {
+		if got, want := f.appliedFile(id, "/etc/app"), "10.0.0.2"; got != want {
+			t.Errorf("%s lists %q, want %q:\n%s", id, got, want, f.lastReport())
+		}
+	}
+}

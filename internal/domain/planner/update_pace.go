@@ -106,13 +106,12 @@ func (mr *moduleRollout) probeLimit() int {
 // need not wait, the reason is "", and the result is the cause with which to request its restart.
 func (p *plan) updateWait(mr *moduleRollout, n *node, at int) (stopCause, string) {
 	mod, pl := mr.mod, &n.planned.Placements[at]
-	interrupts := p.interrupts(mr, pl)
 	cause := forUpdate
-	if !interrupts {
+	if !p.interrupts(mr, pl) {
 		cause = forQuietUpdate
 	} else if mr.isAutomatic() {
 		cause = forAutomaticUpdate
-		// A client that knows no running member serves nobody, so its minimum protects nothing.
+		// A client that knows no running member serves nobody, so neither its minimum nor taking turns protects anything.
 		isStateful := func(i int) bool {
 			m := p.moduleState(n.planned.Placements[i].Module).desired
 			return m != nil && (m.HoldsData() || m.Commands().OKToStop != nil)
@@ -162,7 +161,7 @@ func (p *plan) updateWait(mr *moduleRollout, n *node, at int) (stopCause, string
 		return cause, "waiting for it to start"
 	case mr.updateSlots() <= 0:
 		return cause, mr.paceReason()
-	case interrupts && mr.batchIsTaken() && !p.isWithdrawn(pl, api.WithdrawForRestart):
+	case !cause.skipBudget && mr.batchIsTaken() && !p.isWithdrawn(pl, api.WithdrawForRestart):
 		return cause, "another rollout of " + mod.name + " has its turn"
 	case mr.awaitsWorkingCanary() && p.updateRank(mr, placementRef{n.index, at}) >= rankDoubtful:
 		return cause, "waiting for a healthy placement to become the canary"
