@@ -37,6 +37,26 @@ func (p *plan) findDependents(n *node, indexes []int) (ids []string) {
 	return ids
 }
 
+// hasLostDependents reports whether the dependents of the node's placement at the given index have failed although
+// it is back at what worked before. They say nothing about the next change, rollout mr. If they were still watched,
+// one broken node would fail every later rollout of the module.
+func (p *plan) hasLostDependents(mr *moduleRollout, n *node, at int) bool {
+	pl := &n.planned.Placements[at]
+	if pl.Unverified == nil || !mr.isStable(pl) {
+		return false
+	}
+	isOnTrial := slices.ContainsFunc(mr.mod.rollouts(), func(other *moduleRollout) bool {
+		return other.isRollingOut() && !other.isStable(pl)
+	})
+	return !isOnTrial && p.dependentFailure(n, at, mr.mod.desired.Rollout.DeadlineTime()) != ""
+}
+
+// isDown reports whether the node has a placement with the given ID that is not serving.
+func (n *node) isDown(id string) bool {
+	at := slices.IndexFunc(n.planned.Placements, func(pl api.BlueprintPlacement) bool { return pl.ID == id })
+	return at >= 0 && !n.isServing(at)
+}
+
 // watchedDependents returns the indexes of the dependents whose health counts for the node's placement at the
 // given index. One that has since been restarted for a reason of its own answers for itself, but only if it has
 // been healthy with the change. Otherwise any restart would acquit the change that broke it.

@@ -80,3 +80,32 @@ func TestReplacementThatBreaksADependentIsRolledBack(t *testing.T) {
 	f.runFor(12*time.Minute, f.crashesOn("web", "/etc/app", "bad"))
 	f.expectFiles("/etc/app", "good|-")
 }
+
+func TestDependentThatARollbackDoesNotRepairFailsNoLaterChange(t *testing.T) {
+	for name, c := range map[string]struct{ first, second func(*fleet) }{
+		"version": {
+			func(f *fleet) { f.want(appModule(2, "first", withValue)) },
+			func(f *fleet) { f.want(appModule(3, "second", withValue)) },
+		},
+		"value": {
+			func(f *fleet) { f.setValue("first", "n1", "n2", "n3") },
+			func(f *fleet) { f.setValue("second", "n1", "n2", "n3") },
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := dependentFleet(t)
+			c.first(f)
+			f.runFor(10 * time.Second)
+			f.hosts["n1"].unhealthy[f.on("web", "n1").ID] = "its disk is full"
+			f.runFor(12 * time.Minute)
+			f.expectFiles("/etc/app", "ok|ok|ok")
+
+			c.second(f)
+			f.runFor(12 * time.Minute)
+			f.expectFiles("/etc/app", "second|second|second")
+			if r := planner.ChooseRollout(f.target, "app"); r.State != api.RolloutCompleted {
+				t.Errorf("the %s is %s, want it completed:\n%s", r.Title(), r.State, f.lastReport())
+			}
+		})
+	}
+}

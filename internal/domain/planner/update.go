@@ -263,6 +263,9 @@ func (p *plan) updateInPlace(mr *moduleRollout, r placementRef) {
 	revisionWasNotAtFault := isStable || pl.Unverified == nil || pl.Unverified.AlreadyFailing
 	blamesNode := hadTrouble && revisionWasNotAtFault
 	dependents, earlier := p.findDependents(n, s.indexes), pl.Unverified
+	if p.hasLostDependents(mr, n, r.at) {
+		dependents = slices.DeleteFunc(dependents, n.isDown)
+	}
 	if w := p.requestStop(s); w.reason != "" {
 		wait(w.reason)
 		return
