@@ -447,11 +447,18 @@ func holdsSecret(r *api.Rollout, c api.InputChange) bool {
 	return r.To.Secrets[strings.TrimPrefix(c.Name, resource.SecretPrefix)] == api.SecretVersionOf(c.To)
 }
 
-// replacedSecret returns the version of a secret that an unfinished rollout from muster 0.1.0 replaces with that of
-// change c, or "". The placements which that rollout has reached need the change too, for its verdict and its undo.
+// replacedSecret returns the earlier version of the secret of change c, if a placement that already has the new version
+// needs the change nevertheless, and otherwise "". It does if it started with a secret that has since been undone. It
+// also does if an unfinished rollout from muster 0.1.0 has reached it, for that rollout's verdict and its undo.
 func (t *inputTracker) replacedSecret(c api.InputChange) string {
 	name, isSecret := strings.CutPrefix(c.Name, resource.SecretPrefix)
-	if !isSecret || !t.mod.isRollingOut() {
+	if !isSecret {
+		return ""
+	}
+	if open, _ := t.findOpen(c.Name, c.To); open.Undone {
+		return open.From
+	}
+	if !t.mod.isRollingOut() {
 		return ""
 	}
 	r := t.mod.rollout

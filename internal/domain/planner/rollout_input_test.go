@@ -474,3 +474,23 @@ func TestRevocationReachesANodeThatReturnsWithoutRoomForARestart(t *testing.T) {
 		t.Errorf("ann has the groups %v on n3, want none", got)
 	}
 }
+
+func TestUndoOfASecretReachesANewerPlacement(t *testing.T) {
+	f := appFleet(t, 1, "", eachNode)
+	f.secrets = map[string]int64{"key": 1}
+	f.want(appModule(2, "{{ secret_key }}", eachNode))
+	f.converge()
+	f.secrets = map[string]int64{"key": 2}
+	f.converge()
+	f.add("n2", 0, "")
+	f.converge()
+
+	f.operate(lifecycle.UndoRollout, isInputRollout)
+	f.runFor(2 * time.Minute)
+	f.expectInputRollouts("rollback of secret key completed")
+	f.expectFiles("/etc/app", "key1|key1")
+
+	f.target.Rollouts[1].ResumedAt = f.now
+	f.runFor(2 * time.Minute)
+	f.expectFiles("/etc/app", "key2|key2")
+}
