@@ -346,8 +346,8 @@ func (t *inputTracker) nextChange(n *node, pl *api.BlueprintPlacement, name stri
 }
 
 // stands reports whether change c of placement pl is still of use. A change that is in effect is kept only
-// for an undo, which only the module's latest rollout of inputs allows. A change that was undone stands until
-// an operator resumes its finished rollback.
+// for an undo, which the module's latest rollout of inputs allows, and one that some placements have yet to
+// catch up with. A change that was undone stands until an operator resumes its finished rollback.
 func (t *inputTracker) stands(pl *api.BlueprintPlacement, c api.InputChange) bool {
 	mr := t.mod.findRollout(c.Rollout)
 	if mr == nil {
@@ -363,6 +363,8 @@ func (t *inputTracker) stands(pl *api.BlueprintPlacement, c api.InputChange) boo
 		return true
 	case r.Automatic || r.Revokes:
 		return false
+	case mr.isCatchingUp():
+		return true
 	}
 	return !slices.ContainsFunc(t.mod.inputRollouts, func(other *moduleRollout) bool {
 		return !other.isAutomatic() && other.rollout.StartedAt.After(r.StartedAt)

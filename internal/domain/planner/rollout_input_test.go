@@ -494,3 +494,16 @@ func TestUndoOfASecretReachesANewerPlacement(t *testing.T) {
 	f.runFor(2 * time.Minute)
 	f.expectFiles("/etc/app", "key2|key2")
 }
+
+func TestUndoOfAnOlderRolloutThatANodeHasMissed(t *testing.T) {
+	f := appFleet(t, 2, "{{ values.mode }} {{ node.labels.role }}", withValue)
+	f.node("n2").Disconnected, f.hosts["n2"].dead = true, true
+	f.setValue("new", "n1", "n2")
+	f.runFor(time.Minute)
+	f.node("n1").Labels = labelsOf("role=web")
+	f.runFor(time.Minute)
+
+	f.operate(lifecycle.UndoRollout, func(r api.Rollout) bool { return slices.Contains(r.Inputs, "values.mode") })
+	f.runFor(time.Minute)
+	f.expectFiles("/etc/app", "ok web|ok app")
+}
