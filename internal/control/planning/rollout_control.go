@@ -203,7 +203,8 @@ func (s *Service) transitionRollout(
 
 		// Handle the requests that are refused or leave the rollout's state as it is.
 		next, allowed := lifecycle.ApplyRollout(r.State, c.event)
-		resumesCompleted := c.event == lifecycle.ResumeRollout && !c.force && r.State == api.RolloutCompleted
+		isPlainResume := c.event == lifecycle.ResumeRollout && !c.force
+		resumesCompleted := isPlainResume && r.State == api.RolloutCompleted
 		switch {
 		case c.ignoreWindows && r.Kind != api.RolloutReboot:
 			return api.Invalid("ignore_windows", "the %s does not wait for maintenance windows; "+
@@ -218,6 +219,9 @@ func (s *Service) transitionRollout(
 			b.Reason = "the " + r.Title() + " was " + summary
 			r = b.Rollouts[i]
 			return nil
+		case isPlainResume && r.State == api.RolloutProgressing && r.WithholdsInputs():
+			return c.refuse(r, "it is still in progress; wait for it with muster rollout status %s --wait, "+
+				"and then resume it to try the change again", r.ID)
 		case !allowed && r.State == api.RolloutHalted:
 			return c.refuse(r, "it has already halted; continue it with muster rollout resume %s, "+
 				"or abandon it with muster rollout undo %s", r.ID, r.ID)

@@ -115,3 +115,13 @@ resources:
 	// The minimum keeps the next placement from leaving.
 	f.Expect(cmdutil.ExitFailed, "", "machine label web2 role- --wait --timeout 3s", `timed out .*app-\w+ has yet to leave web2`)
 }
+
+func TestResumeIsRefusedDuringTheRollbackOfAValue(t *testing.T) {
+	t.Parallel()
+	f := newInputFleet(t, "{}")
+	f.Succeed("machine config set web1 "+f.WriteFile("own.yaml", "values: {mode: fast}")+clitest.Wait, "done")
+	f.Succeed("rollout budget set --min-healthy 1h")
+	f.Succeed("rollout undo app")
+	f.Eventually("rollout ls app", `back to the earlier value mode +progressing`)
+	f.Expect(cmdutil.ExitConflict, "", "rollout resume app", "it is still in progress")
+}
