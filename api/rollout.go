@@ -279,7 +279,8 @@ type RolloutFilter struct {
 	//
 	// A placement that no rollout takes a label to is also listed, without an ID and with a Reason. Its state is
 	// RolloutHalted if it keeps the value of a deleted label. If it has yet to leave its node because of the label, the
-	// state is RolloutProgressing, or RolloutStalled while something prevents that.
+	// state is RolloutProgressing, or RolloutStalled while something prevents that. If the label selects
+	// it and it is starting, the state is RolloutProgressing, or RolloutHalted with FailedPlacement once it has failed.
 	Inputs string `query:"inputs" maxLength:"4096" doc:"Only rollouts of the current values of these inputs, such as secret_NAME,values."`
 	Nodes  string `query:"nodes" maxLength:"4096" doc:"With inputs, only rollouts that change a placement on the nodes with these IDs"`
 }

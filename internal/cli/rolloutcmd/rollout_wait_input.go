@@ -19,7 +19,7 @@ const maxFilterNodes = 100
 // WaitForInputs returns the condition that the placements on the given nodes have the current values of the
 // named inputs, and are verified with them; see api.RolloutFilter.Inputs. Without nodes, all placements count.
 // The condition fails as WaitForModules does, and also if such a value was rolled back earlier, or if a placement
-// keeps the value of a deleted label. It waits for the placements that have to leave a node because of a label.
+// keeps the value of a deleted label. It waits for the placements that have to start or leave because of a label.
 func WaitForInputs(a *cmdutil.App, f api.Fleet, inputs []string, nodeIDs ...string) cmdutil.Condition {
 	return func(ctx context.Context) (string, error) {
 		all, err := findInputRollouts(ctx, f, inputs, nodeIDs)
@@ -91,6 +91,9 @@ func checkInputRollout(ctx context.Context, a *cmdutil.App, f api.Fleet, r api.R
 // checkUnappliedLabel is checkInputRollout for an r that stands for a placement which no rollout takes a label to.
 func checkUnappliedLabel(r api.Rollout) (pending string, err error) {
 	pending, err = "the labels to take effect: "+r.Reason, errors.New(r.Reason)
+	if r.FailedPlacement != "" {
+		return "", cmdutil.WithHint(err, "muster module explain "+r.FailedPlacement)
+	}
 	switch r.State {
 	case api.RolloutHalted:
 		return "", cmdutil.WithHint(err, "set the label again, or give it a default in the templates of module "+r.Module)

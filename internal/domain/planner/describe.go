@@ -143,6 +143,7 @@ func RolloutsOfInputs(in Input, f api.RolloutFilter) (all []api.Rollout) {
 		}
 		all = append(all, r)
 	}
+	in.Parent = &next // it has the placements that a label is about to bring
 	p := loadPlan(&in, newInvalidDeclarations())
 	for i := range p.nodes {
 		n := &p.nodes[i]
@@ -151,7 +152,7 @@ func RolloutsOfInputs(in Input, f api.RolloutFilter) (all []api.Rollout) {
 			continue
 		}
 		for at := range n.planned.Placements {
-			if r, found := p.unappliedLabel(n, &n.planned.Placements[at], isSelected, &report); found {
+			if r, found := p.unappliedLabel(n, at, isSelected, &report); found {
 				all = append(all, r)
 			}
 		}
@@ -159,12 +160,11 @@ func RolloutsOfInputs(in Input, f api.RolloutFilter) (all []api.Rollout) {
 	return all
 }
 
-// unappliedLabel finds a change of a selected label that no rollout takes to placement pl on node n: pl has to
-// leave the node because of it, or keeps the label's last value. The result describes that as a rollout without
-// an ID; see api.RolloutFilter.Inputs. report is that of the next plan.
-func (p *plan) unappliedLabel(
-	n *node, pl *api.BlueprintPlacement, isSelected func(input string) bool, report *api.PlanReport,
-) (r api.Rollout, found bool) {
+// unappliedLabel finds a change of a selected label that no rollout takes to the node's placement at the given index:
+// the placement has to start or to leave the node because of it, or keeps the label's last value. The result describes
+// that as a rollout without an ID; see api.RolloutFilter.Inputs. report is that of the next plan.
+func (p *plan) unappliedLabel(n *node, at int, isSelected func(input string) bool, report *api.PlanReport) (r api.Rollout, found bool) {
+	pl := &n.planned.Placements[at]
 	desired, inputs := p.moduleState(pl.Module).desired, p.inputsInUse(pl)
 	if desired == nil || inputs == nil {
 		return r, false
@@ -183,6 +183,22 @@ func (p *plan) unappliedLabel(
 			r.State, r.Reason = api.RolloutHalted, deletedLabelKept.render([]any{pl.Name, n.title(), label})
 			return r, true
 		}
+	}
+	isStarting := pl.Declared() && pl.Unverified != nil && !pl.Unverified.Restarted
+	if !isStarting || !n.isReachable() || n.isConfigPaused() {
+		return r, false
+	}
+	for _, label := range sortedKeys(desired.Place.Where) {
+		if !isSelected(module.LabelPrefix + label) {
+			continue
+		}
+		r.Inputs = []string{module.LabelPrefix + label}
+		r.State, r.Reason = api.RolloutProgressing, pl.Name+" has yet to be verified on "+n.title()
+		if failure := p.verificationFailure(desired, n, at); failure != "" {
+			r.State, r.FailedPlacement = api.RolloutHalted, pl.ID
+			r.Reason = fmt.Sprintf("%s on %s failed: %s", pl.Name, n.title(), failure)
+		}
+		return r, true
 	}
 	return r, false
 }

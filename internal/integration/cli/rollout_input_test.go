@@ -125,3 +125,21 @@ func TestResumeIsRefusedDuringTheRollbackOfAValue(t *testing.T) {
 	f.Eventually("rollout ls app", `back to the earlier value mode +progressing`)
 	f.Expect(cmdutil.ExitConflict, "", "rollout resume app", "it is still in progress")
 }
+
+func TestWaitFollowsThePlacementThatALabelBrings(t *testing.T) {
+	t.Parallel()
+	f := newInputFleet(t, "{}")
+	f.Succeed("machine label web1 role=db tier=ok")
+	f.Succeed("module add " + f.WriteFile("db.yaml", `
+module: db
+place: {each_node: true, where: {role: db}}
+rollout: {deadline: 5s}
+health: {command: [check, "{{ node.labels.tier }}"]}
+resources:
+- service: {name: db}
+`) + clitest.Wait)
+
+	f.Succeed("machine label web2 role=db tier=ok"+clitest.Wait, "done")
+	f.Succeed("module placements db", `web2 +healthy`)
+	f.Expect(cmdutil.ExitFailed, "", "machine label web3 role=db tier=bad"+clitest.Wait, `db-\w+ on web3 .* failed: .*bad argument`)
+}
