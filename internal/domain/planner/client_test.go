@@ -309,3 +309,24 @@ func TestCutOffClientsDoNotWaitForTheCanaryOfAVersion(t *testing.T) {
 		}
 	}
 }
+
+func TestBrokenClientDoesNotHaltTheNextList(t *testing.T) {
+	f := listFleet(t, 5, "reload_on")
+	f.node("n1").Address = "10.1.0.1"
+	f.runFor(12*time.Minute, f.crashesOn("app", "/etc/app", "10.1.0.1"))
+	f.expectInputRollouts("list db halted")
+
+	f.node("n1").Address = "10.1.0.2" // the client on n3 stays down
+	f.runFor(3 * time.Minute)
+	f.expectInputRollouts()
+	f.expectFiles("/etc/app", "-|-|10.1.0.2|10.1.0.2|10.1.0.2")
+}
+
+func TestListsThatKeepFailingReachAtMostTwoClients(t *testing.T) {
+	f := listFleet(t, 6, "reload_on")
+	for _, address := range []string{"10.1.0.1", "10.1.0.2", "10.1.0.3", "10.1.0.4"} {
+		f.node("n1").Address = address
+		f.runFor(12*time.Minute, f.crashesOn("app", "/etc/app", "10.1.0."))
+	}
+	f.expectFiles("/etc/app", "-|-|10.1.0.4|10.1.0.4|10.0.0.1|10.0.0.1")
+}

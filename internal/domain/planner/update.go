@@ -252,8 +252,12 @@ func (p *plan) updateInPlace(mr *moduleRollout, r placementRef) {
 	// Judge the placement's state before the restart overwrites it. A stable placement has the revision that
 	// the rollout started from.
 	isStable := mr.isStable(pl)
-	isStableButDown := isStable && pl.Unverified != nil && !n.needsBudget(r.at)
-	hadFailed := isStableButDown && p.verificationFailure(mod.desired, n, r.at) != ""
+	// One client that has stayed down with an earlier list must not halt every later list. If a second client
+	// fails too, the lists are the likely cause, and no further client is put at risk.
+	isOnlyFailedClient := mr.isAutomatic() && mr.progress.failed == 1
+	isExcusable := isStable || isOnlyFailedClient
+	isDown := pl.Unverified != nil && !n.needsBudget(r.at)
+	hadFailed := isDown && isExcusable && p.verificationFailure(mod.desired, n, r.at) != ""
 	// If the node had trouble even with a revision that is known to work, a failure after this update is more
 	// likely due to the node, such as its labels or values, than to the new revision. A report from
 	// before the placement's current revision shows no such trouble: it may be about a version that was just
