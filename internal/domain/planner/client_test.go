@@ -277,3 +277,56 @@ func TestRestartConfirmsTheMembersOfAnOutdatedList(t *testing.T) {
 	}
 	f.expectReport("waiting to confirm the health of db")
 }
+
+func TestClientWhoseReloadFailsHoldsItsBackend(t *testing.T) {
+	f := listFleet(t, 3, "reload_on")
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.runFor(5*time.Minute, func() {
+		if f.appliedFile("n3", "/etc/app") != "10.0.0.1" {
+			f.hosts["n3"].unhealthy[f.on("app", "n3").ID] = applyFailed
+			f.collectInventory("n3")
+		}
+	})
+	f.expectReport("app-n3 on n3 knows no other live address of db, and the rollout of list db to app is halted")
+
+	clear(f.hosts["n3"].unhealthy)
+	f.runFor(2 * time.Minute)
+	if got, want := f.where("db"), []string{"n2"}; !slices.Equal(got, want) {
+		t.Errorf("after the reload has worked, db runs on %v, want %v:\n%s", got, want, f.lastReport())
+	}
+}
+
+func TestCutOffClientsDoNotWaitForTheCanaryOfAVersion(t *testing.T) {
+	f := listFleet(t, 5, "restart_on")
+	crashes := f.crashesOn("app", "/etc/app", "bad")
+	f.want(appModule(3, "bad {{ module.db.addresses }}", clientOfDB))
+	f.runFor(5*time.Second, crashes)
+	f.node("n1").Policy, f.hosts["n1"].dead = api.PolicyExpunged, true
+	f.runFor(2*time.Minute, crashes)
+	for _, id := range []string{"n4", "n5"} {
+		if got, want := f.appliedFile(id, "/etc/app"), "10.0.0.2"; got != want {
+			t.Errorf("%s lists %q, want %q:\n%s", id, got, want, f.lastReport())
+		}
+	}
+}
+
+func TestBrokenClientDoesNotHaltTheNextList(t *testing.T) {
+	f := listFleet(t, 5, "reload_on")
+	f.node("n1").Address = "10.1.0.1"
+	f.runFor(12*time.Minute, f.crashesOn("app", "/etc/app", "10.1.0.1"))
+	f.expectInputRollouts("list db halted")
+
+	f.node("n1").Address = "10.1.0.2" // the client on n3 stays down
+	f.runFor(3 * time.Minute)
+	f.expectInputRollouts()
+	f.expectFiles("/etc/app", "-|-|10.1.0.2|10.1.0.2|10.1.0.2")
+}
+
+func TestListsThatKeepFailingReachAtMostTwoClients(t *testing.T) {
+	f := listFleet(t, 6, "reload_on")
+	for _, address := range []string{"10.1.0.1", "10.1.0.2", "10.1.0.3", "10.1.0.4"} {
+		f.node("n1").Address = address
+		f.runFor(12*time.Minute, f.crashesOn("app", "/etc/app", "10.1.0."))
+	}
+	f.expectFiles("/etc/app", "-|-|10.1.0.4|10.1.0.4|10.0.0.1|10.0.0.1")
+}

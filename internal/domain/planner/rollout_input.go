@@ -321,7 +321,9 @@ func (t *inputTracker) nextChange(n *node, pl *api.BlueprintPlacement, name stri
 	}
 	isUnproven := pl.Unverified != nil && !old.AppliedAt.IsZero()
 	if isUnproven {
-		c.From = old.From
+		if !t.mod.findRollout(old.Rollout).rollout.Revokes { // an undo must not return what that has revoked
+			c.From = old.From
+		}
 	} else if current == c.To {
 		c.From = t.replacedSecret(c)
 		if c.From == "" {
@@ -344,8 +346,8 @@ func (t *inputTracker) nextChange(n *node, pl *api.BlueprintPlacement, name stri
 }
 
 // stands reports whether change c of placement pl is still of use. A change that is in effect is kept only
-// for an undo, which only the module's latest rollout of inputs allows. A change that was undone stands until
-// an operator resumes its finished rollback.
+// for an undo, which the module's latest rollout of inputs allows, and one that some placements have yet to
+// catch up with. A change that was undone stands until an operator resumes its finished rollback.
 func (t *inputTracker) stands(pl *api.BlueprintPlacement, c api.InputChange) bool {
 	mr := t.mod.findRollout(c.Rollout)
 	if mr == nil {
@@ -361,6 +363,8 @@ func (t *inputTracker) stands(pl *api.BlueprintPlacement, c api.InputChange) boo
 		return true
 	case r.Automatic || r.Revokes:
 		return false
+	case mr.isCatchingUp():
+		return true
 	}
 	return !slices.ContainsFunc(t.mod.inputRollouts, func(other *moduleRollout) bool {
 		return !other.isAutomatic() && other.rollout.StartedAt.After(r.StartedAt)
@@ -445,11 +449,18 @@ func holdsSecret(r *api.Rollout, c api.InputChange) bool {
 	return r.To.Secrets[strings.TrimPrefix(c.Name, resource.SecretPrefix)] == api.SecretVersionOf(c.To)
 }
 
-// replacedSecret returns the version of a secret that an unfinished rollout from muster 0.1.0 replaces with that of
-// change c, or "". The placements which that rollout has reached need the change too, for its verdict and its undo.
+// replacedSecret returns the earlier version of the secret of change c, if a placement that already has the new version
+// needs the change nevertheless, and otherwise "". It does if it started with a secret that has since been undone. It
+// also does if an unfinished rollout from muster 0.1.0 has reached it, for that rollout's verdict and its undo.
 func (t *inputTracker) replacedSecret(c api.InputChange) string {
 	name, isSecret := strings.CutPrefix(c.Name, resource.SecretPrefix)
-	if !isSecret || !t.mod.isRollingOut() {
+	if !isSecret {
+		return ""
+	}
+	if open, _ := t.findOpen(c.Name, c.To); open.Undone {
+		return open.From
+	}
+	if !t.mod.isRollingOut() {
 		return ""
 	}
 	r := t.mod.rollout

@@ -427,3 +427,83 @@ func TestValueIsJudgedWhereAHaltedVersionWorks(t *testing.T) {
 		t.Errorf("n1 has %q, want %q:\n%s", got, want, f.lastReport())
 	}
 }
+
+func TestUndoStopsAtAnUnverifiedRevocation(t *testing.T) {
+	f := appFleet(t, 1, "", eachNode)
+	f.want(`{module: app, version: 2, place: {each_node: true}, values: {mode: admins}, resources: [
+		{user: {name: ann, groups: [users, "{{ values.mode }}"]}}, {file: {path: /etc/app, template: "{{ values.mode }}"}}]}`)
+	f.converge()
+	f.setValue("users", "n1")
+	f.runFor(5 * time.Second)
+	f.setValue("guests", "n1")
+	f.runFor(time.Minute)
+
+	f.operate(lifecycle.UndoRollout, isInputRollout)
+	f.runFor(time.Minute)
+	f.expectFiles("/etc/app", "users")
+}
+
+func TestLostLabelPassesAHaltedVersion(t *testing.T) {
+	f := appFleet(t, 3, "good", `"place":{"each_node":true,"where":{"role":"app"}}`)
+	crashes := f.crashesOn("app", "/etc/app", "bad")
+	f.want(appModule(2, "bad", `"place":{"each_node":true,"where":{"role":"app"}}`+noRollback))
+	f.runFor(12*time.Minute, crashes)
+	f.node("n3").Labels = nil
+	f.runFor(time.Minute, crashes)
+	f.expectRollout(api.RolloutHalted)
+	f.expectFiles("/etc/app", "bad|good|-")
+}
+
+func TestRevocationReachesANodeThatReturnsWithoutRoomForARestart(t *testing.T) {
+	f := appFleet(t, 3, "", eachNode)
+	f.want(strings.Replace(groupModule(2, "one"), eachNode, `"place":{"each_node":true,"minimum":1}`, 1))
+	f.converge()
+	f.node("n3").Disconnected, f.hosts["n3"].dead = true, true
+	f.setValue("guests", "n1", "n2", "n3")
+	f.runFor(2 * time.Minute)
+	f.expectInputRollouts("value mode completed")
+
+	f.breakApp("n1")
+	f.breakApp("n2")
+	f.deploy()
+	f.node("n3").Disconnected, f.hosts["n3"].dead = false, false
+	f.runFor(time.Minute)
+	f.expectFiles("/etc/app", "one guests|one guests|one ok")
+	d := f.applied("n3")
+	if got := d.Find("user:ann").User.Groups; len(got) > 0 {
+		t.Errorf("ann has the groups %v on n3, want none", got)
+	}
+}
+
+func TestUndoOfASecretReachesANewerPlacement(t *testing.T) {
+	f := appFleet(t, 1, "", eachNode)
+	f.secrets = map[string]int64{"key": 1}
+	f.want(appModule(2, "{{ secret_key }}", eachNode))
+	f.converge()
+	f.secrets = map[string]int64{"key": 2}
+	f.converge()
+	f.add("n2", 0, "")
+	f.converge()
+
+	f.operate(lifecycle.UndoRollout, isInputRollout)
+	f.runFor(2 * time.Minute)
+	f.expectInputRollouts("rollback of secret key completed")
+	f.expectFiles("/etc/app", "key1|key1")
+
+	f.target.Rollouts[1].ResumedAt = f.now
+	f.runFor(2 * time.Minute)
+	f.expectFiles("/etc/app", "key2|key2")
+}
+
+func TestUndoOfAnOlderRolloutThatANodeHasMissed(t *testing.T) {
+	f := appFleet(t, 2, "{{ values.mode }} {{ node.labels.role }}", withValue)
+	f.node("n2").Disconnected, f.hosts["n2"].dead = true, true
+	f.setValue("new", "n1", "n2")
+	f.runFor(time.Minute)
+	f.node("n1").Labels = labelsOf("role=web")
+	f.runFor(time.Minute)
+
+	f.operate(lifecycle.UndoRollout, func(r api.Rollout) bool { return slices.Contains(r.Inputs, "values.mode") })
+	f.runFor(time.Minute)
+	f.expectFiles("/etc/app", "ok web|ok app")
+}

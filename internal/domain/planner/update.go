@@ -255,8 +255,12 @@ func (p *plan) updateInPlace(mr *moduleRollout, r placementRef) {
 	// Judge the placement's state before the restart overwrites it. A stable placement has the revision that
 	// the rollout started from.
 	isStable := mr.isStable(pl)
-	isStableButDown := isStable && pl.Unverified != nil && !n.needsBudget(r.at)
-	hadFailed := isStableButDown && p.verificationFailure(mod.desired, n, r.at) != ""
+	// One client that has stayed down with an earlier list must not halt every later list. If a second client
+	// fails too, the lists are the likely cause, and no further client is put at risk.
+	isOnlyFailedClient := mr.isAutomatic() && mr.progress.failed == 1
+	isExcusable := isStable || isOnlyFailedClient
+	isDown := pl.Unverified != nil && !n.needsBudget(r.at)
+	hadFailed := isDown && isExcusable && p.verificationFailure(mod.desired, n, r.at) != ""
 	// If the node had trouble even with a revision that is known to work, a failure after this update is more
 	// likely due to the node, such as its labels or values, than to the new revision. A report from
 	// before the placement's current revision shows no such trouble: it may be about a version that was just
@@ -266,6 +270,9 @@ func (p *plan) updateInPlace(mr *moduleRollout, r placementRef) {
 	revisionWasNotAtFault := isStable || pl.Unverified == nil || pl.Unverified.AlreadyFailing
 	blamesNode := hadTrouble && revisionWasNotAtFault
 	dependents, earlier := p.findDependents(n, s.indexes), pl.Unverified
+	if p.hasLostDependents(mr, n, r.at) {
+		dependents = slices.DeleteFunc(dependents, n.isDown)
+	}
 	if w := p.requestStop(s); w.reason != "" {
 		wait(w.reason)
 		return
@@ -405,12 +412,23 @@ func (p *plan) removeUnselected(mod *moduleState, r placementRef, reasonText str
 	p.countRemovals(mod)
 	switch {
 	case mod.isForced():
-	case mod.isOnHold() && mod.rollout.From.Version != 0 && !n.isUnhealthy(r.at):
+	case p.holdsRemoval(mod, n) && !n.isUnhealthy(r.at):
 		return mod.holdReason()
 	case n.needsBudget(r.at) && !p.isWithdrawn(pl, api.WithdrawForRemoval) && mod.removing >= mod.batchSize():
 		return "waiting for other placements to be removed"
 	}
 	return p.stopPlacement(forUnselect, r, reasonText)
+}
+
+// holdsRemoval reports whether the rollout of the module's version is on hold, and may be why node n is no longer
+// selected. If the earlier version does not select n either, its labels have changed, which is another change.
+func (p *plan) holdsRemoval(mod *moduleState, n *node) bool {
+	if !mod.isOnHold() || mod.isFirst() {
+		return false
+	}
+	earlier := p.versions[versionKey{mod.name, mod.rollout.From.Version}]
+	isRollback := mod.rollout.RollbackOf != "" // its earlier version has the new rule too
+	return earlier == nil || isRollback || selectsNode(earlier, n.input)
 }
 
 // countRemovals counts the module's placements that are being removed into mod.removing, unless it has
