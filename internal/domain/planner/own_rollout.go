@@ -160,13 +160,17 @@ func (n *node) judgeOwnHealth(c *api.OwnChange) (problem string, failed bool, si
 		name, mustBeUp := "its own declaration", !c.Progress.HealthyAt.IsZero()
 		if at := slices.IndexFunc(n.planned.Placements, func(pl api.BlueprintPlacement) bool { return pl.ID == h.ID }); at >= 0 {
 			pl := &n.planned.Placements[at]
-			hasLaterChange := pl.Since > c.Progress.Generation && pl.Unverified != nil // which gets its own verdict
-			if !slices.Contains(c.Watched, pl.ID) || !pl.Declared() || hasLaterChange {
+			// A later change gets its own verdict, but only once the placement has been healthy with this one.
+			// Otherwise any restart would acquit the resources that broke it.
+			hasLaterChange := pl.Since > c.Progress.Generation && pl.Unverified != nil
+			hasOwnVerdict := hasLaterChange && !c.Progress.HealthyAt.IsZero()
+			if !slices.Contains(c.Watched, pl.ID) || !pl.Declared() || hasOwnVerdict {
 				continue
 			}
 			seen := n.currentReport(at)
 			mayBeStarting := h.Generation >= c.Progress.Generation && (seen == nil || !seen.Failed) // the change has restarted it
-			name, mustBeUp = pl.Name, mustBeUp || !mayBeStarting && !c.Progress.Recovering
+			mayBeDown := mayBeStarting || hasLaterChange || c.Progress.Recovering
+			name, mustBeUp = pl.Name, mustBeUp || !mayBeDown
 		}
 		switch {
 		case h.Generation == 0, h.Healthy && h.Failing:

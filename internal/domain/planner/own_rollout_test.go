@@ -74,3 +74,31 @@ func TestVerdictOnOwnResources(t *testing.T) {
 		})
 	}
 }
+
+func TestLaterChangeDoesNotAcquitOwnResources(t *testing.T) {
+	start := time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
+	restarted := api.BlueprintPlacement{Name: "app-1", RunState: api.RunActive, Since: 3, Unverified: &api.Verification{}}
+	restarted.ID, restarted.State = "p1", api.PlacementPlaced
+	for _, c := range []struct {
+		name       string
+		healthyAt  time.Time // with the own resources
+		generation int64     // of the report that the placement is down
+		want       string
+	}{
+		{"never healthy with them", time.Time{}, 3, "app-1 is not healthy"},
+		{"down before the later change arrives", time.Time{}, 1, "app-1 is not healthy"},
+		{"healthy with them", start, 3, ""},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			n := &node{
+				planned: api.BlueprintNode{Placements: []api.BlueprintPlacement{restarted}},
+				input:   &Node{OwnChange: &OwnChange{Health: []api.PlacementHealth{{ID: "p1", Generation: c.generation}}}},
+			}
+			change := api.OwnChange{Watched: []string{"p1"}, Progress: api.OwnProgress{Generation: 2, HealthyAt: c.healthyAt}}
+			problem, failed, _ := n.judgeOwnHealth(&change)
+			if problem != c.want || failed {
+				t.Errorf("the problem is %q (final: %v), want %q (final: false)", problem, failed, c.want)
+			}
+		})
+	}
+}
