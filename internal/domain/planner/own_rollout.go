@@ -97,6 +97,9 @@ func (p *plan) judgeOwnChange(r *api.Rollout, n *node) (problem string, failed b
 	if problem != "" {
 		return problem, failed
 	}
+	if r.Forced {
+		return "", false // an operator has accepted whatever is down
+	}
 	if len(r.Own.Watched)+len(n.input.Own.Running()) == 0 && !n.input.OwnChange.HasChecks {
 		return "", false // nothing runs, so waiting could show nothing
 	}

@@ -17,6 +17,7 @@ func TestVerdictOnOwnResources(t *testing.T) {
 		return func(n *Node) { n.OwnChange.Report.Lines = []resource.Line{l} }
 	}
 	unhealthy := func(n *Node) { n.OwnChange.Health[0].Healthy = false }
+	force := func(n *Node) { n.OwnChange.Rollout.Forced = true }
 	disconnect := func(n *Node) { n.Disconnected = true }
 	for _, c := range []struct {
 		name   string
@@ -32,6 +33,8 @@ func TestVerdictOnOwnResources(t *testing.T) {
 		{"no report", 0, func(n *Node) { n.OwnChange.Report.Generation = 1 }, api.RolloutHalted, "has not applied"},
 		{"reverted", 0, func(n *Node) { n.OwnChange.Reverted = true }, api.RolloutHalted, "reverted"},
 		{"never healthy", 0, unhealthy, api.RolloutHalted, "not verified within"},
+		{"forced", 0, func(n *Node) { unhealthy(n); force(n) }, api.RolloutCompleted, ""},
+		{"forced without a report", 0, func(n *Node) { n.OwnChange.Report.Generation = 1; force(n) }, api.RolloutHalted, "has not applied"},
 		{"dies later", 1, unhealthy, api.RolloutHalted, "became unhealthy"},
 		{"stale probe", 0, func(n *Node) { n.Seen.Age = 24 * time.Hour }, api.RolloutHalted, "confirm its health"},
 		{"disconnected before", 0, disconnect, api.RolloutProgressing, ""},
