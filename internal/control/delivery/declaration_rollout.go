@@ -47,7 +47,17 @@ func undoOwnChange(t *store.Tx, m *store.Machine, own store.OwnDeclarationRow) e
 	if err != nil {
 		return err
 	}
-	d.Resources, _ = blueprint.WithoutAccess(d.Resources, blueprint.RevokedAccess(d.Resources, newest.Resources))
+	revoked := blueprint.RevokedAccess(d.Resources, newest.Resources)
+	d.Resources, _ = blueprint.WithoutAccess(d.Resources, revoked)
+	// If the change has replaced a user's keys, the undo takes the new ones away, and must not return the old ones.
+	for _, access := range revoked {
+		isLockedOut := hasSSHKey(newest, access.User) && !hasSSHKey(d, access.User)
+		if access.Key != "" && isLockedOut {
+			return api.Problemf(api.CodeConflict, "cannot undo the change of node %s: that would leave user %s without an SSH key, "+
+				"because the earlier ones stay revoked; declare what the node should have with muster machine config set %s FILE",
+				m.Node.Title(), access.User, m.Node.Ref())
+		}
+	}
 	d = blueprint.WithOtherValues(d, newest.Values)
 	losesData := slices.ContainsFunc(blueprint.Own(newest.Resources).Data(), func(ref resource.Ref) bool { return d.Find(ref) == nil })
 	if losesData || blueprint.SameOwnResources(d, newest) {
@@ -58,4 +68,10 @@ func undoOwnChange(t *store.Tx, m *store.Machine, own store.OwnDeclarationRow) e
 		return err
 	}
 	return planning.GuardValues(t, own, d.Values, nil, func() error { return t.PutOwnDeclaration(own, d) })
+}
+
+// hasSSHKey reports whether d gives the named user an SSH key.
+func hasSSHKey(d resource.Declaration, user string) bool {
+	isKey := func(a resource.Access) bool { return a.User == user && a.Key != "" }
+	return slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return slices.ContainsFunc(r.Access(""), isKey) })
 }

@@ -48,3 +48,22 @@ func TestOwnChangeThatBreaksPlacementHaltsAndIsUndone(t *testing.T) {
 		t.Errorf("after the undo, the declaration is:\n%s\nwant it without the revoked group", shown)
 	}
 }
+
+func TestUndoOfOwnChangeLocksNobodyOut(t *testing.T) {
+	t.Parallel()
+	const (
+		oldKey = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f"
+		newKey = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIK5nvjjGDJGYWT0ZfhGaZc2ezv7pN3ZMa0iEm5tg3Bhh"
+	)
+	f := clitest.StartNodes(t, 1)
+	declare := func(key string) string {
+		resources := "resources: [{service: {name: app}}, {user: {name: alice, ssh_keys: [" + key + "]}}]"
+		return "machine config set --selector registration=approved --yes " + f.WriteFile("own.yaml", resources)
+	}
+	f.Succeed(declare(oldKey) + clitest.Wait)
+	f.Succeed("rollout budget set --min-healthy 1h")
+	f.Succeed(declare(newKey) + " --wait=false")
+	f.Eventually("rollout ls", "progressing")
+
+	f.Expect(cmdutil.ExitConflict, "", "rollout undo --yes "+f.LatestRollout().ID, "leave user alice without an SSH key")
+}
