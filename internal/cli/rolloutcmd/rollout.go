@@ -378,7 +378,7 @@ manager or its reboot, and names the others. Updates stay installed.`,
 				restored = waitForInputRollback(a, f, r)
 			}
 			if r.Kind == api.RolloutOwn {
-				restored = WaitForOwnResources(a, f, r.Own.NodeID)
+				restored = waitForOwnRollback(a, f, r.Own)
 			}
 			return a.PrintCancellationAndWait(c.Context(), r, r.Unstoppable, restored, func(w io.Writer) {
 				fmt.Fprintf(w, "the %s is being undone\n", display.Clean(r.Title()))

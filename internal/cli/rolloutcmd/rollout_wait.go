@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/work"
@@ -110,6 +111,25 @@ func WaitForOwnResources(a *cmdutil.App, f api.Fleet, nodeID string) cmdutil.Con
 		replaced := errors.New("the change of the node's own resources was superseded by a later change")
 		return "", cmdutil.WithHint(replaced, "muster machine config show "+nodeID)
 	}
+}
+
+// waitForOwnRollback returns the condition that a node has returned from the undone change of its own resources. The
+// verdict covers only the resources that are declared, so the agent's report must show that the others are gone.
+func waitForOwnRollback(a *cmdutil.App, f api.Fleet, undone api.OwnChange) cmdutil.Condition {
+	nothingStays := func(ctx context.Context) (string, error) {
+		r, err := f.NodeReport(ctx, undone.NodeID)
+		if err != nil {
+			return "", err
+		}
+		i := slices.IndexFunc(r.Report.Lines, func(l resource.Line) bool { return l.CanGiveUp })
+		if i < 0 {
+			return "", nil
+		}
+		line := r.Report.Lines[i]
+		text := fmt.Sprintf("node %s cannot confirm that %s is removed or stopped: %s", undone.Node, line.Ref, line.Reason)
+		return "", cmdutil.WithHint(errors.New(display.Clean(text)), "muster machine config report "+undone.NodeID)
+	}
+	return cmdutil.WaitForAll([]cmdutil.Condition{WaitForOwnResources(a, f, undone.NodeID), nothingStays})
 }
 
 // checkReplacedVersion decides how the wait for a module version ends when the version is no longer
