@@ -17,6 +17,7 @@ func TestVerdictOnOwnResources(t *testing.T) {
 		return func(n *Node) { n.OwnChange.Report.Lines = []resource.Line{l} }
 	}
 	unhealthy := func(n *Node) { n.OwnChange.Health[0].Healthy = false }
+	force := func(n *Node) { n.OwnChange.Rollout.Forced = true }
 	disconnect := func(n *Node) { n.Disconnected = true }
 	for _, c := range []struct {
 		name   string
@@ -32,6 +33,8 @@ func TestVerdictOnOwnResources(t *testing.T) {
 		{"no report", 0, func(n *Node) { n.OwnChange.Report.Generation = 1 }, api.RolloutHalted, "has not applied"},
 		{"reverted", 0, func(n *Node) { n.OwnChange.Reverted = true }, api.RolloutHalted, "reverted"},
 		{"never healthy", 0, unhealthy, api.RolloutHalted, "not verified within"},
+		{"forced", 0, func(n *Node) { unhealthy(n); force(n) }, api.RolloutCompleted, ""},
+		{"forced without a report", 0, func(n *Node) { n.OwnChange.Report.Generation = 1; force(n) }, api.RolloutHalted, "has not applied"},
 		{"dies later", 1, unhealthy, api.RolloutHalted, "became unhealthy"},
 		{"stale probe", 0, func(n *Node) { n.Seen.Age = 24 * time.Hour }, api.RolloutHalted, "confirm its health"},
 		{"disconnected before", 0, disconnect, api.RolloutProgressing, ""},
@@ -70,6 +73,34 @@ func TestVerdictOnOwnResources(t *testing.T) {
 			plan(2 * time.Hour)
 			if left := in.Parent.Rollouts; len(left) > 0 {
 				t.Errorf("without a change, the blueprint has the rollouts %v, want none", left)
+			}
+		})
+	}
+}
+
+func TestLaterChangeDoesNotAcquitOwnResources(t *testing.T) {
+	start := time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
+	restarted := api.BlueprintPlacement{Name: "app-1", RunState: api.RunActive, Since: 3, Unverified: &api.Verification{}}
+	restarted.ID, restarted.State = "p1", api.PlacementPlaced
+	for _, c := range []struct {
+		name       string
+		healthyAt  time.Time // with the own resources
+		generation int64     // of the report that the placement is down
+		want       string
+	}{
+		{"never healthy with them", time.Time{}, 3, "app-1 is not healthy"},
+		{"down before the later change arrives", time.Time{}, 1, "app-1 is not healthy"},
+		{"healthy with them", start, 3, ""},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			n := &node{
+				planned: api.BlueprintNode{Placements: []api.BlueprintPlacement{restarted}},
+				input:   &Node{OwnChange: &OwnChange{Health: []api.PlacementHealth{{ID: "p1", Generation: c.generation}}}},
+			}
+			change := api.OwnChange{Watched: []string{"p1"}, Progress: api.OwnProgress{Generation: 2, HealthyAt: c.healthyAt}}
+			problem, failed, _ := n.judgeOwnHealth(&change)
+			if problem != c.want || failed {
+				t.Errorf("the problem is %q (final: %v), want %q (final: false)", problem, failed, c.want)
 			}
 		})
 	}
