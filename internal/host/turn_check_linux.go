@@ -7,6 +7,7 @@ import (
 	"os"
 	"runtime"
 	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -85,16 +86,26 @@ func checkServices(ctx context.Context, c *turncheck.Check) {
 		return
 	}
 	services := turncheck.StartedAtBoot(survey)
-	var findings string
-	var failure error
-	if len(services) > 0 {
-		findings, failure = runVerifier(ctx, append([]string{"systemd-analyze", "verify", "--man=no", "--"}, services...)...)
+	if len(services) == 0 {
+		c.Services(nil, "", nil)
+		return
 	}
-	c.Services(services, findings, func(service string) string {
+	readUnit := func(service string) string {
 		text, _ := runVerifier(ctx, "systemctl", "cat", "--", service) // without the text, the finding is doubtful
 		return text
-	})
-	c.ToolFailed(api.RequireServices, "systemd-analyze verify", failure)
+	}
+	findings, err := runVerifier(ctx, append([]string{"systemd-analyze", "verify", "--man=no", "--"}, services...)...)
+	c.Services(services, findings, readUnit)
+	c.ToolFailed(api.RequireServices, "systemd-analyze verify", err)
+
+	// A program looks, because the path may be on a dead file server.
+	isMissing := func(path string) bool {
+		out, _ := runVerifier(ctx, "stat", "-L", "--", path)
+		return strings.Contains(out, "No such file or directory")
+	}
+	shown, err := runVerifier(ctx, append([]string{"systemctl", "show", "--property", turncheck.PathProperties, "--"}, services...)...)
+	c.ServicePaths(shown, isMissing, readUnit)
+	c.ToolFailed(api.RequireServices, "systemctl show", err)
 }
 
 // packageDriver returns a new driver for the machine's packages.

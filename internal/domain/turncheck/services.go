@@ -1,6 +1,7 @@
 package turncheck
 
 import (
+	"cmp"
 	"regexp"
 	"slices"
 	"strings"
@@ -73,6 +74,58 @@ func mayBeGenerated(unit string, readUnit func(service string) string) bool {
 // not if the program only reloads or stops it, or is in a directory that another unit fills at boot.
 func mustRunToStart(unit, program string) bool {
 	startsWithIt := regexp.MustCompile(`(?m)^\s*ExecStart(Pre|Post)?\s*=\s*[@:+!]*"?` + regexp.QuoteMeta(program) + `("|\s|$)`)
-	isVolatile := strings.HasPrefix(program, "/run/") || strings.HasPrefix(program, "/tmp/")
-	return startsWithIt.MatchString(unit) && !unsureStart.MatchString(unit) && !isVolatile
+	return startsWithIt.MatchString(unit) && !unsureStart.MatchString(unit) && !isVolatile(program)
+}
+
+// isVolatile reports whether path is in a directory that is filled anew at every boot.
+func isVolatile(path string) bool {
+	return slices.ContainsFunc([]string{"/run/", "/var/run/", "/tmp/"}, func(dir string) bool { return strings.HasPrefix(path, dir) })
+}
+
+// PathProperties lists the properties that ServicePaths reads, in the form of "systemctl show --property".
+const PathProperties = "Id,EnvironmentFiles,WorkingDirectory"
+
+// These match the output of "systemctl show" (systemd 252). An optional working directory begins with "!".
+var (
+	shownName    = regexp.MustCompile(`(?m)^Id=(.+)$`)
+	requiredPath = regexp.MustCompile(`(?m)^(?:EnvironmentFiles=(/.*) \(ignore_errors=no\)|WorkingDirectory=(/.*))$`)
+)
+
+// createsDirectories matches the settings with which systemd creates a directory before it starts a service.
+var createsDirectories = regexp.MustCompile(`(?m)^\s*(State|Cache|Logs|Configuration)Directory\s*=`)
+
+// ServicePaths judges whether services have the environment files and working directories that they require,
+// which systemd-analyze does not verify. shown is the output of "systemctl show" for PathProperties. isMissing
+// reports whether a path certainly does not exist. readUnit is as for Services.
+func (c *Check) ServicePaths(shown string, isMissing func(path string) bool, readUnit func(service string) string) {
+	const name = api.RequireServices
+	c.requirement(name)
+	for properties := range strings.SplitSeq(shown, "\n\n") {
+		id := shownName.FindStringSubmatch(properties)
+		if id == nil {
+			continue
+		}
+		service := id[1]
+		for _, match := range requiredPath.FindAllStringSubmatch(properties, -1) {
+			path := cmp.Or(match[1], match[2])
+			if !isMissing(path) {
+				continue
+			}
+			if mustExistToStart(readUnit(service), path) {
+				c.fault(name, service, "%s could not start again: it requires %s, which does not exist", service, path)
+			} else {
+				c.Unchecked(name, "%s may not start again: %s does not exist", service, path)
+			}
+		}
+	}
+}
+
+// mustExistToStart reports whether a service with this unit file certainly fails if the path is missing. The file
+// must name it exactly, because systemd shows what it has loaded, and the file may have changed since.
+func mustExistToStart(unit, path string) bool {
+	requiresIt := regexp.MustCompile(`(?m)^\s*(EnvironmentFile|WorkingDirectory)\s*=\s*` + regexp.QuoteMeta(path) + `/?\s*$`)
+	mayAppear := isVolatile(path) || createsDirectories.MatchString(unit)
+	isPattern := strings.ContainsAny(path, "*?[")
+	isDoubtful := mayAppear || isPattern || unsureStart.MatchString(unit)
+	return requiresIt.MatchString(unit) && !isDoubtful
 }

@@ -221,6 +221,38 @@ func TestServices(t *testing.T) {
 	}
 }
 
+func TestServicePaths(t *testing.T) {
+	const requiredFile = "EnvironmentFiles=/gone (ignore_errors=no)"
+	for _, tt := range []struct {
+		name, shown, unit string
+		want              api.RequirementState
+	}{
+		{"its environment file is gone", requiredFile, "EnvironmentFile=/gone", notMet},
+		{"its second environment file is gone", "EnvironmentFiles=/etc/web (ignore_errors=no)\n" + requiredFile, "EnvironmentFile=/gone", notMet},
+		{"its working directory is gone", "WorkingDirectory=/gone", "WorkingDirectory=/gone/", notMet},
+		{"its working directory exists", "WorkingDirectory=/srv/web", "WorkingDirectory=/srv/web", met},
+		{"the file is optional", "EnvironmentFiles=/gone (ignore_errors=yes)", "EnvironmentFile=-/gone", met},
+		{"the directory is optional", "WorkingDirectory=!/gone", "WorkingDirectory=-/gone", met},
+		{"systemd creates the directory", "WorkingDirectory=/var/lib/gone", "StateDirectory=gone\nWorkingDirectory=/var/lib/gone", unchecked},
+		{"the file is made at boot", "EnvironmentFiles=/run/gone (ignore_errors=no)", "EnvironmentFile=/run/gone", unchecked},
+		{"the name is a pattern", "EnvironmentFiles=/gone* (ignore_errors=no)", "EnvironmentFile=/gone*", unchecked},
+		{"it has its own root", "WorkingDirectory=/gone", "RootDirectory=/jail\nWorkingDirectory=/gone", unchecked},
+		{"its unit file has changed", requiredFile, "EnvironmentFile=/etc/web", unchecked},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			var c Check
+			shown := "WorkingDirectory=\nId=db.service\n\n" + tt.shown + "\nId=web.service\n"
+			isMissing := func(path string) bool { return strings.Contains(path, "gone") }
+			c.ServicePaths(shown, isMissing, func(string) string { return tt.unit })
+			if tt.want == notMet {
+				expect(t, c, tt.want, "web.service")
+			} else {
+				expect(t, c, tt.want)
+			}
+		})
+	}
+}
+
 func TestOnlyServicesThatABootStartsAreVerified(t *testing.T) {
 	running := []api.RunningService{{Name: "run-u7.service", Manual: true}, {Name: "srv.mount"}, {Name: "web.service"}}
 	if got, want := StartedAtBoot(api.Services{Running: running}), []string{"web.service"}; !slices.Equal(got, want) {
