@@ -106,7 +106,7 @@ func TestCephMonitorFinishesInterruptedDeparture(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.write("common.sh", string(common))
+	n.write("common.sh", string(common)+"make_state_directory() { :; }")
 	n.write("settings", "placement_name=a\nplacement_id=1\n")
 	if err := os.MkdirAll(path.Join(n.dir, "muster-a-1/old"), 0o700); err != nil {
 		t.Fatal(err)
@@ -193,6 +193,8 @@ func newMonitorNode(t *testing.T, address, step string) stubbedNode {
 	n := newStubbedNode(t, "sed", "tr", "tail")
 	n.write("common.sh", string(common)+`
 		ceph_as() { ceph "$@"; }
+		as_daemon() { "$@"; }
+		make_state_directory() { :; }
 		wait_for() { [ "$2" != `+step+` ] || "$2"; }
 		restart_on_new_secret() { exit; }`)
 	n.write("settings", "placement_name=m\nplacement_id=1\naddress="+address+"\n")
@@ -247,10 +249,35 @@ func TestEmptyCephMonitorWaitsOnlyForAnotherAtItsAddress(t *testing.T) {
 		n.write("grep", "#!/bin/sh\nexec "+testbed.Program(t, "grep")+` "$@"`)
 		n.stub("ceph", "")
 		n.stub("monmaptool", "echo '0: [v2:10.0.0.1:3300/0,v1:10.0.0.1:6789/0] mon."+inMap+"'")
-		n.write("common.sh", n.read("common.sh")+"\nwrite_keyring() { echo creating the store; exit; }")
+		n.write("common.sh", n.read("common.sh")+"\nstore_secret() { echo creating the store; }")
 		calls := n.run("ceph-mon/mon.sh", "run")
 		if strings.Contains(calls, "creating the store") != wantStore {
 			t.Errorf("with %s in the map, want a store: %t; got:\n%s", inMap, wantStore, calls)
+		}
+	}
+}
+
+// A compromised daemon may have left a link while the directory belonged to its account.
+func TestCephMonitorFollowsNoLinkInItsState(t *testing.T) {
+	common, err := os.ReadFile("ceph-mon/common.sh")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, link := range []string{"muster-m-1", "muster-m-1/reason"} {
+		n := newStubbedNode(t, "mkdir", "tail")
+		n.write("common.sh", string(common))
+		n.write("settings", "placement_name=m\nplacement_id=1\n")
+		n.stub("dpkg-statoverride", "")
+		if err := os.MkdirAll(path.Join(n.dir, path.Dir(link)), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.Symlink(t.TempDir(), path.Join(n.dir, link)); err != nil {
+			t.Fatal(err)
+		}
+		got := n.run("ceph-mon/mon.sh", "run", "/var/lib/ceph/", "")
+		want := link + " is a symbolic link, which root must not follow here; remove it, or use a bind mount\n"
+		if !strings.HasSuffix(got, want) {
+			t.Errorf("got %q, want it to end with %q", got, want)
 		}
 	}
 }

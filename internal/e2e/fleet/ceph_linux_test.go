@@ -86,6 +86,8 @@ func newCephFleet(t *testing.T) *cephFleet {
 	f.waitUntil("the client has its key", func() bool { return f.countPlaced("ceph-client", 1) == 3 })
 	// Debian's fs.protected_symlinks forbids following such a link, but containers have the host's setting.
 	f.onClient(`for p in $(grep -lsx ceph-osd /proc/[0-9]*/comm); do find ${p%comm}root/var/lib/ceph/osd -name block -user ceph; done | grep .`)
+	// Root writes in these directories, so the daemons must not get them, even from an upgrade of the package.
+	f.onClient(`/var/lib/dpkg/info/ceph-base.postinst configure && ! find /var/lib/ceph /var/lib/ceph/muster-* -maxdepth 0 ! -user root | grep .`)
 	f.onClient(f.guide.block("ceph status"))
 	f.onClient(f.guide.block("rbd --id"))
 	f.onClient("systemd-run -q -u writer -p StandardOutput=append:/shared/acknowledged python3 /shared/client.py write")

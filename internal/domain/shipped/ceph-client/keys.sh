@@ -4,7 +4,7 @@ set -eu
 # shellcheck source=../ceph-mon/common.sh
 . "${0%/*}/common.sh"
 
-keyring=/etc/ceph/ceph.keyring
+keyring_file=/etc/ceph/ceph.keyring
 user_file=/etc/ceph/rbd.user
 reason=/run/muster-ceph-client.reason
 
@@ -16,7 +16,7 @@ install() {
 	user=$(current_user)
 	key=$(key_for "client.$user")
 	cluster fsid >/dev/null || no "waiting for the monitors to accept the user client.$user from $(setting address)"
-	write_keyring $keyring "client.$user" "$key"
+	keyring "client.$user" "$key" | store_secret $keyring_file
 	echo "$user" >$user_file
 }
 
@@ -28,13 +28,13 @@ run() {
 	done
 }
 
-health() { [ -e $keyring ] || not_running $reason; }
+health() { [ -e $keyring_file ] || not_running $reason; }
 
 # stopping deletes the key when the module is removed, but not for a restart or a shutdown.
 stopping() {
 	[ "$(systemctl is-system-running)" != stopping ] || return 0
 	systemctl list-jobs --no-legend muster-ceph-client.service | grep -qw stop || return 0
-	rm -f $keyring $user_file
+	rm -f $keyring_file $user_file
 }
 
 forget() { revoke "$MUSTER_GONE_NODE"; }

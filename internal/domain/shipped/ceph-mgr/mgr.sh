@@ -5,26 +5,26 @@ set -eu
 . "${0%/*}/common.sh"
 
 name=$(daemon_name "$(setting placement_name)" "$(setting placement_id)")
-state=/var/lib/ceph/muster-$name
+data=/var/lib/ceph/mgr/muster-$name
+reason=/run/muster-$name.reason
 
 cluster() { ceph_as "mgr.$name" "$@"; }
 
 check_key() { cluster fsid >/dev/null || no "waiting for the monitors to accept the user mgr.$name"; }
 
 run() {
-	mkdir -p "$state"
 	restart_on_new_secret "$(digest secret)"
-	wait_for "$state/reason" check_key
-	write_keyring "$state/keyring" "mgr.$name" "$(key_for "mgr.$name")"
-	chown -R ceph:ceph "$state"
-	exec ceph-mgr -f --conf "$here/ceph.conf" --id "$name" --mgr-data "$state" --mon-host "$(setting monitors)" --setuser ceph --setgroup ceph
+	wait_for "$reason" check_key
+	as_daemon mkdir -p "$data"
+	keyring "mgr.$name" "$(key_for "mgr.$name")" | store_secret "$data/keyring" as_daemon
+	exec ceph-mgr -f --conf "$here/ceph.conf" --id "$name" --mgr-data "$data" --mon-host "$(setting monitors)" --setuser ceph --setgroup ceph
 }
 
 # stopped lets a standby take over at once, instead of after 30 seconds of silence.
 stopped() { cluster mgr fail "$name"; }
 
 # The status command exists only once the manager has authenticated.
-health() { ask_daemon "/run/ceph/ceph-mgr.$name.asok" status | grep -q '^{' || not_running "$state/reason"; }
+health() { ask_daemon "/run/ceph/ceph-mgr.$name.asok" status | grep -q '^{' || not_running "$reason"; }
 
 ok_to_stop() {
 	map=$(read_as "mgr.$name" 'mgr dump') || no "the monitors have no quorum, or cannot be reached"

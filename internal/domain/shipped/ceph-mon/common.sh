@@ -80,18 +80,43 @@ revoke() {
 	no "waiting for the monitors to delete its keys and block its sessions"
 }
 
-# write_keyring replaces a keyring. Its arguments are the path, a user and a key.
-write_keyring() (
-	umask 077
-	printf '[%s]\n\tkey = %s\n' "$2" "$3" >"$1.new"
-	sync "$1.new"
-	mv "$1.new" "$1"
+# as_daemon runs a program as the account ceph. Use it for every path in a directory of that account,
+# where a compromised daemon could leave a link for root to follow.
+as_daemon() { setpriv --reuid=ceph --regid=ceph --clear-groups "$@"; }
+
+# keep_for_root gives a directory to root for good. Without an override, every upgrade of Debian's packages
+# gives /var/lib/ceph and each directory in it to the account ceph. The lock is for the other placements.
+keep_for_root() {
+	dpkg-statoverride --list "$1" >/dev/null ||
+		flock /etc/ceph dpkg-statoverride --force-statoverride-add --update --add root ceph 750 "$1"
+}
+
+refuse_link() { [ ! -L "$1" ] || no "$1 is a symbolic link, which root must not follow here; remove it, or use a bind mount"; }
+
+# make_state_directory creates the directory $1 in /var/lib/ceph, such that root can safely write in it.
+make_state_directory() {
+	keep_for_root /var/lib/ceph
+	refuse_link "$1"
+	mkdir -p "$1"
+	keep_for_root "$1"
+	for entry in "$1"/*; do refuse_link "$entry"; done
+}
+
+# keyring prints a keyring. Its arguments are a user and a key.
+keyring() { printf '[%s]\n\tkey = %s\n' "$1" "$2"; }
+
+# store_secret replaces the file $1 with its input. Further arguments, such as as_daemon, prefix the writer's command.
+# shellcheck disable=SC2016 # The inner shell expands its own argument.
+store_secret() (
+	path=$1
+	shift
+	"$@" sh -c 'umask 077 && cat >"$1.new" && sync "$1.new" && mv "$1.new" "$1"' sh "$path"
 )
 
 # ask_daemon prints the local daemon's answer to an admin socket command. Health probes
 # use it, because the ceph program takes far longer to start.
 ask_daemon() {
-	printf '{"prefix": "%s"}\0' "$2" | socat -t 8 - "UNIX-CONNECT:$1,shut-none" 2>/dev/null | tail -c +5 | grep .
+	printf '{"prefix": "%s"}\0' "$2" | as_daemon socat -t 8 - "UNIX-CONNECT:$1,shut-none" 2>/dev/null | tail -c +5 | grep .
 }
 
 # daemon_name prints the Ceph name of a replica, given its placement's name and ID. The

@@ -15,11 +15,11 @@ guide='see "Recover Ceph" in the documentation'
 
 cluster() { ceph_as client.admin "$@"; }
 
-# write_monitor_keyring writes the key that monitors share. As a user it is only for users.py, on this node.
-write_monitor_keyring() {
-	write_keyring "$1" mon. "$(key_for mon.)"
+# monitor_keyring prints the key that monitors share. As a user it is only for users.py, on this node.
+monitor_keyring() {
+	keyring mon. "$(key_for mon.)"
 	case $(setting address) in *:*) bits=128 ;; *) bits=32 ;; esac
-	printf '\tcaps mon = "allow * network %s"\n' "$(setting address)/$bits" >>"$1"
+	printf '\tcaps mon = "allow * network %s"\n' "$(setting address)/$bits"
 }
 
 # may_create_cluster succeeds only if nothing suggests that a cluster exists already.
@@ -52,7 +52,7 @@ create_store() {
 		others=$(echo "$members" | sed "/ mon\.$name\$/d")
 		! echo "$others" | grep -qF "v2:$address:3300/" || no "waiting until the previous monitor at $address is forgotten"
 	fi
-	write_monitor_keyring "$new/keyring"
+	monitor_keyring | store_secret "$new/keyring"
 	# The monitor could not write to a log that root has created.
 	ceph-mon --mkfs --log-file= --conf "$here/ceph.conf" --id "$name" --mon-data "$new/store" --monmap "$new/map" --keyring "$new/keyring"
 	chown -R ceph:ceph "$new/store"
@@ -78,10 +78,11 @@ offline() { ceph-mon --conf "$here/ceph.conf" --id "$name" --mon-data "$store" -
 # drop_others makes this monitor the only one in its map. See recover.
 drop_others() {
 	rm -rf "$state/before-recovery"
-	cp -a "$store" "$state/before-recovery"
+	install -d -m 700 -o ceph -g ceph "$state/before-recovery"
+	as_daemon cp -a "$store/." "$state/before-recovery"
 	offline --extract-monmap "$store/map"
-	for other in $(monmaptool --print "$store/map" | sed -n 's/^[0-9]*: .* mon\.//p'); do
-		[ "$other" = "$name" ] || monmaptool --rm "$other" "$store/map"
+	for other in $(as_daemon monmaptool --print "$store/map" | sed -n 's/^[0-9]*: .* mon\.//p'); do
+		[ "$other" = "$name" ] || as_daemon monmaptool --rm "$other" "$store/map"
 	done
 	offline --inject-monmap "$store/map"
 	rm "$store/map"
@@ -91,7 +92,7 @@ drop_others() {
 # The others must change their map first, or they would ignore it.
 follow_address() {
 	offline --extract-monmap "$store/map"
-	old=$(monmaptool --print "$store/map" | sed -n "s/^[0-9]*: \[v2:\(.*\):3300\/.* mon\.$name\$/\1/p" | tr -d '[]')
+	old=$(as_daemon monmaptool --print "$store/map" | sed -n "s/^[0-9]*: \[v2:\(.*\):3300\/.* mon\.$name\$/\1/p" | tr -d '[]')
 	rm "$store/map"
 	address=$(setting address)
 	[ -n "$old" ] && [ "$old" != "$address" ] || return 0
@@ -99,13 +100,13 @@ follow_address() {
 	case $address in *:*) address="[$address]" ;; esac
 	cluster mon set-addrs "$name" "[v2:$address:3300,v1:$address:6789]" ||
 		no "cannot move to $address: the other monitors have no quorum, or cannot be reached; bring them back, or give this node $old again"
-	cluster mon getmap -o "$store/map"
-	offline --inject-monmap "$store/map"
-	rm "$store/map"
+	cluster mon getmap -o "$state/map"
+	offline --inject-monmap "$state/map"
+	rm "$state/map"
 }
 
 run() {
-	mkdir -p "$state"
+	make_state_directory "$state"
 	rm -f "$state/in-quorum"
 	wait_for "$state/reason" create_store
 	touch "$state/was-member"
@@ -116,9 +117,8 @@ run() {
 	wait_for "$state/reason" follow_address
 	# Monitors with different keys cannot form a quorum, so all restart at the same time.
 	restart_on_new_secret "$(digest secret)"
-	write_monitor_keyring "$store/keyring"
-	chown ceph:ceph "$store/keyring"
-	write_keyring $admin_keyring client.admin "$(key_for client.admin)"
+	monitor_keyring | store_secret "$store/keyring" as_daemon
+	keyring client.admin "$(key_for client.admin)" | store_secret $admin_keyring
 	(python3 -u "$here/users.py" "$(setting address)" "$user_warnings" &)
 	(wait_for "$state/configuring" configure &)
 	exec ceph-mon -f --conf "$here/ceph.conf" --id "$name" --mon-data "$store" --mon-host "$(setting monitors)" --setuser ceph --setgroup ceph
@@ -199,7 +199,7 @@ discard_store() {
 # evacuate leaves the cluster while the monitor still runs, because the change may need its
 # vote. All others must be in the quorum, so that several can leave at the same time.
 evacuate() {
-	mkdir -p "$state"
+	make_state_directory "$state"
 	if [ -e "$state/leaving" ] && [ ! -d "$store" ]; then
 		discard_store
 		yes "mon.$name has left the cluster"

@@ -64,6 +64,7 @@ resources:
       TasksMax=infinity
       ProtectHome=true
       PrivateMounts=true
+      TemporaryFileSystem=/var/lib/ceph/osd:mode=755
       [Install]
       WantedBy=multi-user.target
 - service:

@@ -77,10 +77,10 @@ erase_hint="remove the disk from the fleet, erase it and adopt it again"
 # format does the work of "ceph-volume raw prepare", which cannot be given the OSD's UUID or key, and
 # needs a user that all nodes share.
 format() {
-	new=/run/ceph/muster-osd-$disk.new
+	new=/run/muster-osd-$disk.new
 	rm -rf "$new"
 	install -d -m 700 -o ceph -g ceph "$new"
-	ln -s "$device" "$new/block"
+	as_daemon ln -s "$device" "$new/block"
 	ceph-osd --mkfs --conf "$here/ceph.conf" --no-mon-config --fsid "$(query .map.fsid)" \
 		--id "$id" --osd-data "$new" --osd-uuid "$disk" --setuser ceph --setgroup ceph
 	rm -r "$new"
@@ -114,17 +114,15 @@ prepare() {
 	create
 }
 
-# activate creates the OSD's directory, on a tmpfs that only this unit sees.
+# activate creates the OSD's directory, on a tmpfs that only this unit sees. The log goes there too,
+# because ceph-volume runs as root, and the account ceph owns the usual directory.
 activate() {
-	ceph-volume raw activate --device "$device" --no-systemd
+	ceph-volume --log-path /var/lib/ceph/osd raw activate --device "$device" --no-systemd
 	ln -sfn "$device" "$data/block" # ceph-volume links to a name in /dev, which another disk can take
 	chown -h ceph:ceph "$data/block" # with fs.protected_symlinks, the OSD may not follow root's link on this tmpfs
 }
 
-install_key() {
-	write_keyring "$data/keyring" "osd.$id" "$(key_for "$disk")"
-	chown ceph:ceph "$data/keyring"
-}
+install_key() { keyring "osd.$id" "$(key_for "$disk")" | store_secret "$data/keyring" as_daemon; }
 
 has_monitor() { ss -Htnp state established '( dport = :3300 or dport = :6789 )' | grep -q "pid=$$,"; }
 
@@ -180,7 +178,7 @@ follow_label() {
 }
 
 run() {
-	mkdir -p "$state"
+	make_state_directory "$state"
 	wait_for "$state/reason" prepare
 	id=$(label whoami)
 	data=/var/lib/ceph/osd/ceph-$id
@@ -255,7 +253,7 @@ empty_osd() {
 }
 
 evacuate() {
-	mkdir -p "$state"
+	make_state_directory "$state"
 	exec 9>"$state/lock"
 	flock -w 20 9 || no "the OSD is being created"
 	trap 'if [ $? = 0 ]; then touch "$state/empty"; else rm -f "$state/empty"; fi' EXIT
