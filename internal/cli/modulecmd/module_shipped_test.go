@@ -69,7 +69,7 @@ func TestShippedModules(t *testing.T) {
 		if err := d.ValidateForDelivery(); err != nil {
 			t.Error(err)
 		}
-		d.Commands, d.Parts, d.DependsOn = nil, nil, nil // a file cannot have them
+		d.Commands, d.Parts, d.DependsOn, d.Stateful = nil, nil, nil, nil // a file cannot have them
 		for i := range d.Resources {
 			d.Resources[i].Exclusive = false
 		}
