@@ -118,6 +118,7 @@ var exceptions = map[field]limit{
 	fieldOf[api.ResumeRolloutRequest]("AcceptDifferences"): fleetList,
 	fieldOf[api.SecretValue]("Value"):                      {text: 2 * api.MaxSecret},
 	fieldOf[api.SerialInput]("Data"):                       {items: 2 * api.MaxSerialInput},
+	fieldOf[api.SetupRequest]("Network"):                   {text: 256 << 10}, // a netplan file
 	fieldOf[api.SetupRequest]("Note"):                      {text: 2 * api.MaxNoteBytes},
 	fieldOf[api.SetupRequest]("SSHKeys"):                   sshKeys,
 	fieldOf[api.SetupRequest]("UserData"):                  {text: 2 * api.MaxUserData},

@@ -28,6 +28,7 @@ func TestCheckAcceptsTheLargestRequests(t *testing.T) {
 		&api.PatchRequest{NodeIDs: fleet, GiveUp: map[string][]string{"n1": make([]string, api.MaxUnits)}},
 		&api.PatchRequest{NodeIDs: fleet, Remove: leftovers},
 		&api.RebootRequest{NodeIDs: fleet, Remove: leftovers},
+		&api.SetupApproval{SetupRequest: api.SetupRequest{Network: strings.Repeat("    vlan100: {id: 100, link: bond0}\n", 4094)}},
 		&api.SecretValue{Value: strings.Repeat("x", api.MaxSecret)},
 		&api.DryRunRequest{Requests: []api.Request{{Body: make([]byte, api.MaxApplyBytes)}}},
 	} {
