@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"net/http"
 	"slices"
 	"strings"
 
@@ -15,7 +16,7 @@ import (
 
 func sessionOf(ctx context.Context) Session { return requestInfoOf(ctx).session }
 
-// authorize is the only place where access is decided. It runs before the body is read.
+// authorize decides access before the body is read, and authorizeAgain repeats that for a change afterwards.
 // Routes that allow anonymous callers ignore credentials.
 func (a *API) authorize(ctx huma.Context, next func(huma.Context)) {
 	session, p := a.openSession(ctx)
@@ -158,6 +159,21 @@ func (s *savedCredentials) permit(c api.Caller) error {
 }
 
 type savedCredentialsKey struct{}
+
+// authorizeAgain returns an error if the operator or API key that asks for a change has lost access since
+// the request's headers arrived. The caller decides when the body ends, and so could otherwise keep a
+// change ready, and complete it after their removal.
+func (a *API) authorizeAgain(ctx context.Context, r *route) error {
+	saved, isAuthenticated := ctx.Value(savedCredentialsKey{}).(*savedCredentials)
+	if !isAuthenticated || r.Method() == http.MethodGet || requestInfoOf(ctx).caller.IsMachine() {
+		return nil
+	}
+	caller, err := a.svc.Authenticate(ctx, saved.credentials, saved.source)
+	if err != nil {
+		return err
+	}
+	return saved.permit(caller)
+}
 
 // whileTrusted returns a context that is canceled when the caller's credentials expire, are
 // revoked or lose the permission for the request. Event streams and long polls run in it.

@@ -97,6 +97,9 @@ func register[I, O any](a *API, r *route, handle func(context.Context, *I) (*O, 
 		defer func() { operation.RequestBody.Required = false }()
 	}
 	huma.Register(a.huma, operation, func(ctx context.Context, in *I) (*O, error) {
+		if err := a.authorizeAgain(ctx, r); err != nil {
+			return nil, (*Problem)(notStarted(a.toProblem(ctx, err)))
+		}
 		if err := prepare(ctx, reflect.ValueOf(in).Elem()); err != nil {
 			return nil, err
 		}
