@@ -13,7 +13,7 @@ import (
 
 var (
 	dropOperatorQuery = db.Define("operators/drop", `DELETE FROM operators WHERE name = $1`)
-	tokenExistsQuery  = db.Define("tokens/exists", `SELECT 1 FROM tokens WHERE id = $1`)
+	tokenRoleQuery    = db.Define("tokens/role", `SELECT o.role FROM tokens t JOIN operators o ON o.name = t.operator WHERE t.id = $1`)
 	// keysOfCreatorQuery also selects every rotated key, because only the audit log says who rotated it.
 	keysOfCreatorQuery = db.Define("keys/of-creator", `
 SELECT `+keyColumns+` FROM api_keys
@@ -29,18 +29,22 @@ WHERE subject = $1 AND (action IN ('create_operator', 'change_password', 'reset_
 ORDER BY seq DESC LIMIT 1`)
 )
 
-// CheckSession fails if the session of the transaction's caller has ended. A change that creates access
-// calls it, because its request may have been authenticated just before the caller was removed.
+// CheckSession fails if the session of the transaction's caller has ended, or their role was lowered. A change that
+// creates access calls it, because its request may have been authorized just before that.
 func CheckSession(t *store.Tx) error {
 	if t.Caller.TokenID == "" {
 		return nil // the caller is a program, or works on the database directly
 	}
-	found, err := t.Get(tokenExistsQuery, []any{t.Caller.TokenID}, new(int))
+	var role api.Role
+	found, err := t.Get(tokenRoleQuery, []any{t.Caller.TokenID}, &role)
 	if err != nil {
 		return err
 	}
 	if !found {
 		return Unauthenticated()
+	}
+	if !role.Includes(t.Caller.Role) {
+		return api.Problemf(api.CodeForbidden, "operator %s now has the role %s; nothing was changed", t.Caller.Operator, role)
 	}
 	return nil
 }

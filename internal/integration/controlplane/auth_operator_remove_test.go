@@ -170,6 +170,22 @@ func TestRequestFromBeforeARemovalCreatesNoAccess(t *testing.T) {
 	})
 }
 
+func TestRequestFromBeforeADemotionCannotUndoIt(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx := t.Context()
+		for _, name := range []string{"ada", "maria"} {
+			account := api.CreateOperatorRequest{Name: name, Role: api.Admin, Password: colleaguePassword}
+			Must[api.Operator](t)(s.At(StartTime, Ada).CreateOperator(ctx, account))
+		}
+		token := Must[api.Token](t)(s.Auth.LoginWithPassword(ctx, StartTime, "", api.Login{Name: "maria", Password: colleaguePassword}))
+		caller := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, token.Token, ""))
+		Must[api.Operator](t)(s.At(StartTime, Ada).ChangeOperator(ctx, "maria", api.OperatorChange{Role: api.Viewer}))
+
+		_, err := s.At(StartTime, caller).ChangeOperator(ctx, "maria", api.OperatorChange{Role: api.Admin})
+		WantCode(t, err, api.CodeForbidden)
+	})
+}
+
 // The removal of an operator does not look for access that was created with one of their keys.
 func TestNoKeyMayCreateAccess(t *testing.T) {
 	for _, scope := range api.GrantableScopes() {
