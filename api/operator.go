@@ -149,7 +149,7 @@ type RemoveOperatorRequest struct {
 }
 
 // An OperatorRemoval lists the access that an operator created, by what their removal does to it.
-// The keys of booters and agents belong to those machines, and are not listed.
+// The keys of booters and agents belong to those machines. A booter's key is listed, and kept, if the operator rotated it.
 type OperatorRemoval struct {
 	Revoked []CreatedAccess `json:"revoked"`
 	Kept    []CreatedAccess `json:"kept"` // an admin should review these

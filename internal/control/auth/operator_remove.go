@@ -148,8 +148,9 @@ func findCreatedKeys(from db.Querier, now time.Time, creator string, keepKeys bo
 		return nil, err
 	}
 	for _, k := range keys {
-		if k.Scope == api.ScopeBooter || k.Scope == api.ScopeURenroll {
-			continue // revoking a booter's key would remove the booter
+		isOfBooter := k.Scope == api.ScopeBooter || k.Scope == api.ScopeURenroll
+		if isOfBooter && k.RotatedAt == nil {
+			continue // only the booter got its secret
 		}
 		a := store.Access{CreatedAccess: api.CreatedAccess{Subject: "key/" + k.ID, Description: "scope " + string(k.Scope)}}
 		if k.Comment != "" {
@@ -169,7 +170,10 @@ func findCreatedKeys(from db.Querier, now time.Time, creator string, keepKeys bo
 			}
 			a.Description += ", which they rotated"
 		}
-		if !keepKeys || k.Scope == api.ScopeJoin {
+		switch {
+		case isOfBooter: // revoking its key would remove the booter
+			a.Description += "; replace its secret with muster auth key rotate " + k.ID
+		case !keepKeys || k.Scope == api.ScopeJoin:
 			a.Revoke = func(t *store.Tx) error { return DropKey(t, k.ID, k.Scope) }
 		}
 		all = append(all, a)

@@ -97,14 +97,17 @@ func TestRemovalLeavesTheKeysOfBootersAndAgents(t *testing.T) {
 		p.NewAgent(1)
 		token := Must[enrolltoken.Token](p)(enrolltoken.Decode(Must[api.BooterToken](p)(maria.IssueBooterToken(ctx, api.BooterNetworks{})).Token))
 		p.OK(ErrorOf(p.Anonymous.WithToken(token.APIKey()).JoinBooter(ctx, api.JoinRequest{Booter: "b2"})))
+		var rotated []string
 		for _, k := range Must[api.Page[api.APIKey]](p)(maria.Keys(ctx, api.KeyFilter{Scope: api.ScopeBooter, Search: "booter b2"})).Items {
 			p.OK(ErrorOf(maria.RotateKey(ctx, k.ID, api.KeyRotation{})))
+			rotated = append(rotated, "key/"+k.ID)
 		}
 		p.Admin = tom
 		before := len(MustList(p, tom.Keys))
 
 		removal := Must[api.OperatorRemoval](p)(tom.RemoveOperator(ctx, "maria", api.RemoveOperatorRequest{}))
 		wantListed(p, "revoked", removal.Revoked)
+		wantListed(p, "kept", removal.Kept, rotated...)
 		if after := len(MustList(p, tom.Keys)); after != before {
 			p.Errorf("%d keys are left, want all %d", after, before)
 		}
