@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 )
 
@@ -17,28 +18,43 @@ func Check(dir string) error {
 	if os.Geteuid() != 0 {
 		return nil
 	}
-	named, err := filepath.Abs(dir)
+	path, err := filepath.Abs(dir)
 	if err != nil {
 		return err
 	}
-	if err := checkPath(named); err != nil {
-		return err
+	// Each link on the way counts, also one that only another link leads to.
+	for range maxLinks {
+		if err := checkPath(path); err != nil {
+			return err
+		}
+		next, hasLink := followFirstLink(path)
+		if !hasLink {
+			return nil
+		}
+		path = next
 	}
-	resolved, err := resolveLinks(named)
-	if err != nil {
-		return err
-	}
-	return checkPath(resolved)
+	return &fs.PathError{Op: "resolve", Path: dir, Err: syscall.ELOOP}
 }
 
-// resolveLinks is like filepath.EvalSymlinks for an absolute path whose last elements need not exist yet.
-func resolveLinks(path string) (string, error) {
-	resolved, err := filepath.EvalSymlinks(path)
-	if !errors.Is(err, fs.ErrNotExist) {
-		return resolved, err
+// maxLinks is how many links Linux follows in one path; see path_resolution(7).
+const maxLinks = 40
+
+// followFirstLink replaces the first link in an absolute path with its target.
+func followFirstLink(path string) (next string, hasLink bool) {
+	parent, elements := "/", strings.Split(path, "/")
+	for i, name := range elements {
+		at := filepath.Join(parent, name)
+		target, err := os.Readlink(at)
+		if err != nil { // at is no link, or does not exist yet
+			parent = at
+			continue
+		}
+		if filepath.IsAbs(target) {
+			parent = "/"
+		}
+		return filepath.Join(parent, target, filepath.Join(elements[i+1:]...)), true
 	}
-	parent, err := resolveLinks(filepath.Dir(path))
-	return filepath.Join(parent, filepath.Base(path)), err
+	return path, false
 }
 
 // checkPath checks each element of an absolute path.

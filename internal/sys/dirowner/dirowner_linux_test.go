@@ -33,6 +33,8 @@ func TestCheck(t *testing.T) {
 	t.Setenv("SUDO_GID", "1234")
 	own, foreign, sticky := newDir(t, 0, 0, 0o755), newDir(t, stranger, 0, 0o755), newDir(t, 0, 0, 0o777|fs.ModeSticky)
 	check(t, errors.Join(os.Symlink(foreign, own+"/link"), os.Symlink(own, sticky+"/planted"), os.Lchown(sticky+"/planted", stranger, 0)))
+	check(t, errors.Join(os.Symlink(own, foreign+"/back"), os.Symlink(foreign+"/back", own+"/detour")))
+	check(t, errors.Join(os.Symlink("../"+filepath.Base(own), own+"/self"), os.Symlink("loop", own+"/loop")))
 	for name, c := range map[string]struct{ dir, want string }{
 		"root's":                  {own + "/new", ""},
 		"of the user of sudo":     {newDir(t, 1234, 1234, 0o775), ""},
@@ -43,6 +45,9 @@ func TestCheck(t *testing.T) {
 		"below another's":         {foreign + "/new", "belongs to user 4321"},
 		"a link to another's":     {own + "/link", "belongs to user 4321"},
 		"new, below such a link":  {own + "/link/new/state", "belongs to user 4321"},
+		"root's relative links":   {own + "/self/self/new", ""},
+		"a loop":                  {own + "/loop", "too many levels"},
+		"by way of another's":     {own + "/detour/new", "belongs to user 4321"},
 		"another's link to one's": {sticky + "/planted", "belongs to user 4321"},
 	} {
 		err := MkdirAll(c.dir, 0o755)
