@@ -32,6 +32,7 @@ var outputReaders = map[string]string{
 	"internal/domain/installcheck.classifyLibraryError":       "go-yaml",
 	"internal/host/burnjob.Tools.TestMemory":                  "stressapptest",
 	"internal/host/burnjob.parseFio":                          "fio",
+	"internal/host.isMissingPath":                             "stat",
 	"internal/host/cloudinit.classifyLine":                    "cloud-init",
 	"internal/host/driver/container.isAuthFailure":            "Docker and Podman",
 	"internal/host/driver/packages.Driver.simulateDnfUpgrade": "dnf",

@@ -98,14 +98,17 @@ func checkServices(ctx context.Context, c *turncheck.Check) {
 	c.Services(services, findings, readUnit)
 	c.ToolFailed(api.RequireServices, "systemd-analyze verify", err)
 
-	// A program looks, because the path may be on a dead file server.
-	isMissing := func(path string) bool {
-		out, _ := runVerifier(ctx, "stat", "-L", "--", path)
-		return strings.Contains(out, "No such file or directory")
-	}
+	isMissing := func(path string) bool { return isMissingPath(ctx, path) }
 	shown, err := runVerifier(ctx, append([]string{"systemctl", "show", "--property", turncheck.PathProperties, "--"}, services...)...)
 	c.ServicePaths(shown, isMissing, readUnit)
 	c.ToolFailed(api.RequireServices, "systemctl show", err)
+}
+
+// isMissingPath reports whether a path certainly does not exist. It runs a program, because the path may be on a
+// dead file server, where a system call would hang.
+func isMissingPath(ctx context.Context, path string) bool {
+	out, _ := runVerifier(ctx, "stat", "-L", "--", path) // the exit status is the same for every cause
+	return strings.Contains(out, "No such file or directory")
 }
 
 // packageDriver returns a new driver for the machine's packages.
