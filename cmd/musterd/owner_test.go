@@ -95,3 +95,12 @@ func TestCommandsOfRootFollowNoLinkOfTheService(t *testing.T) {
 	wantProcess(t, 1, "path escapes", "ca", "--dir", dir)
 	wantProcess(t, 1, "belongs to user 4321", "--dir", dir, "--listen", "127.0.0.1:0")
 }
+
+func TestBackupFollowsNoLinkOfTheShareOwner(t *testing.T) {
+	t.Parallel()
+	link := filepath.Join(newServiceDir(t), "backups")
+	check(t, os.Symlink(newPrivateDir(t), link))
+	check(t, os.Lchown(link, serviceUser, 0))
+	recipient, _ := newBackupKey(t)
+	wantProcess(t, 1, "root does not follow the link "+link, "backup", "--dir", newStateDir(t), "--recipient", recipient, link+"/archive")
+}

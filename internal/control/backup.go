@@ -104,6 +104,9 @@ func (b *backupJob) run(ctx context.Context, file string, keep time.Duration) (e
 	if strings.Contains(file, "://") {
 		return errors.New("the archive must be a local file; write it to this machine, then copy it")
 	}
+	if err := dirowner.CheckLinks(filepath.Dir(file)); err != nil {
+		return err
+	}
 	if _, err := os.Lstat(file); err == nil {
 		return errors.New("the file exists; choose a new name")
 	}

@@ -15,6 +15,36 @@ import (
 // Check returns an error if the process is root's, and another account could change dir or replace a directory
 // above it. The person who ran sudo is not another account. dir need not exist.
 func Check(dir string) error {
+	return checkEachPath(dir, checkPath)
+}
+
+// CheckLinks returns an error if root has started the process, and the way to dir leads through a link of another
+// account. It is for a directory that may belong to others, as on a file server. It misses a link that appears later.
+func CheckLinks(dir string) error {
+	return checkEachPath(dir, func(path string) error {
+		link, _ := followFirstLink(path)
+		if link == "" {
+			return nil
+		}
+		var owner syscall.Stat_t
+		if err := syscall.Lstat(link, &owner); err != nil {
+			return &fs.PathError{Op: "lstat", Path: link, Err: err}
+		}
+		users, _, err := trustedAccounts()
+		if err != nil {
+			return err
+		}
+		if !slices.Contains(users, owner.Uid) {
+			return fmt.Errorf("root does not follow the link %s, because it belongs to user %d; "+
+				"if you trust it, name the directory to which it leads", link, owner.Uid)
+		}
+		return nil
+	})
+}
+
+// checkEachPath calls check with the absolute path of dir, and again after replacing each link with its target.
+// So it sees every link on the way, also one that only another link leads to. It does nothing except as root.
+func checkEachPath(dir string, check func(path string) error) error {
 	if os.Geteuid() != 0 {
 		return nil
 	}
@@ -22,13 +52,12 @@ func Check(dir string) error {
 	if err != nil {
 		return err
 	}
-	// Each link on the way counts, also one that only another link leads to.
 	for range maxLinks {
-		if err := checkPath(path); err != nil {
+		if err := check(path); err != nil {
 			return err
 		}
-		next, hasLink := followFirstLink(path)
-		if !hasLink {
+		link, next := followFirstLink(path)
+		if link == "" {
 			return nil
 		}
 		path = next
@@ -39,8 +68,9 @@ func Check(dir string) error {
 // maxLinks is how many links Linux follows in one path; see path_resolution(7).
 const maxLinks = 40
 
-// followFirstLink replaces the first link in an absolute path with its target.
-func followFirstLink(path string) (next string, hasLink bool) {
+// followFirstLink returns the first link in an absolute path, or "" if there is none, and the path with that
+// link replaced by its target.
+func followFirstLink(path string) (link, next string) {
 	parent, elements := "/", strings.Split(path, "/")
 	for i, name := range elements {
 		at := filepath.Join(parent, name)
@@ -52,18 +82,26 @@ func followFirstLink(path string) (next string, hasLink bool) {
 		if filepath.IsAbs(target) {
 			parent = "/"
 		}
-		return filepath.Join(parent, target, filepath.Join(elements[i+1:]...)), true
+		return at, filepath.Join(parent, target, filepath.Join(elements[i+1:]...))
 	}
-	return path, false
+	return "", path
+}
+
+// trustedAccounts returns the IDs of root and of the caller of sudo.
+func trustedAccounts() (users, groups []uint32, err error) {
+	var top syscall.Stat_t // in a user namespace, the machine's root has another ID
+	if err := syscall.Stat("/", &top); err != nil {
+		return nil, nil, err
+	}
+	return []uint32{0, top.Uid, sudoID("SUDO_UID")}, []uint32{0, top.Gid, sudoID("SUDO_GID")}, nil
 }
 
 // checkPath checks each element of an absolute path.
 func checkPath(dir string) error {
-	var top syscall.Stat_t // in a user namespace, the machine's root has another ID
-	if err := syscall.Stat("/", &top); err != nil {
+	users, groups, err := trustedAccounts()
+	if err != nil {
 		return err
 	}
-	users, groups := []uint32{0, top.Uid, sudoID("SUDO_UID")}, []uint32{0, top.Gid, sudoID("SUDO_GID")}
 	for at := dir; at != "/"; at = filepath.Dir(at) {
 		info, err := os.Lstat(at)
 		if errors.Is(err, fs.ErrNotExist) {

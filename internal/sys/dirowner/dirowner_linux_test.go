@@ -57,6 +57,29 @@ func TestCheck(t *testing.T) {
 	}
 }
 
+func TestCheckLinks(t *testing.T) {
+	own, share := newDir(t, 0, 0, 0o755), newDir(t, stranger, 0, 0o755)
+	check(t, os.Symlink(share, own+"/share"))
+	check(t, os.Symlink(own, share+"/planted"))
+	check(t, os.Lchown(share+"/planted", stranger, 0))
+	check(t, os.Symlink(share+"/planted", own+"/detour"))
+	for name, c := range map[string]struct {
+		dir       string
+		isRefused bool
+	}{
+		"another's directory":      {share, false},
+		"root's link to it":        {own + "/share", false},
+		"another's link":           {share + "/planted", true},
+		"below another's link":     {share + "/planted/daily", true},
+		"root's link to another's": {own + "/detour", true},
+	} {
+		err := CheckLinks(c.dir)
+		if (err != nil) != c.isRefused {
+			t.Errorf("%s: CheckLinks returned %v, want a refusal: %t", name, err, c.isRefused)
+		}
+	}
+}
+
 func TestOwnerReachesNoFileOfRoot(t *testing.T) {
 	private, dir := newDir(t, 0, 0, 0o755)+"/private", newDir(t, stranger, 0, 0o700)
 	check(t, errors.Join(os.WriteFile(private, nil, 0o640), os.Symlink(private, dir+"/link")))
