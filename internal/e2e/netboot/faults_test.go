@@ -397,10 +397,13 @@ func TestLabKills(t *testing.T) {
 				if n == 0 && source == "muster-booter" { // at this point the script may or may not have reached the machine
 					must[lab.Line](t)(s.Booter.WaitFor(ctx, 0, regexp.MustCompile("step=sent")))
 				}
-				killed := time.Now()
+				var disconnected time.Time // the machine's connection, and with it its survey, outlasts musterd
+				if source == "muster-booter" {
+					disconnected = time.Now()
+				}
 				killAndRestart(t, map[string]*lab.Program{"musterd": s.Control, "muster-booter": s.Booter}[source])
 				if n == 0 {
-					ensureSetupRunning(t, ctx, s, m, mark, killed)
+					ensureSetupRunning(t, ctx, s, m, mark, disconnected)
 				}
 			}
 			must[api.Registration](t)(s.WaitRegistration(ctx, m, "is approved", isApproved))
@@ -424,16 +427,17 @@ func killAndRestart(t *testing.T, p *lab.Program) {
 
 // ensureSetupRunning waits until the machine's console shows that it is building its
 // pool. A fetched bundle is not enough: a booter killed before sending the script loses
-// the approved session. In that case the setup must fail cleanly, and it is approved
-// again. That approval waits for a survey taken after the kill, because an approval of
-// an older survey is canceled when the machine reconnects.
-func ensureSetupRunning(t *testing.T, ctx context.Context, s *lab.Site, m *lab.Machine, mark int, killed time.Time) {
+// the approved session, and a killed musterd can lose the answer with the bundle. In those
+// cases the setup must fail cleanly, and it is approved again. That approval waits for a
+// survey taken after the machine was disconnected, if it was, because an approval of an
+// older survey is canceled when the machine reconnects.
+func ensureSetupRunning(t *testing.T, ctx context.Context, s *lab.Site, m *lab.Machine, mark int, disconnected time.Time) {
 	t.Helper()
 	builds := func() bool {
 		return slices.ContainsFunc(m.Lines(mark), func(l lab.Line) bool { return buildsPool.MatchString(l.Text) })
 	}
 	r := must[api.Registration](t)(s.WaitRegistration(ctx, m, "is being set up, or failed with a reason", func(r api.Registration) bool {
-		return r.State == api.Approved || builds() || r.LastSetupError != "" && surveyedAfter(killed)(r)
+		return r.State == api.Approved || builds() || r.LastSetupError != "" && surveyedAfter(disconnected)(r)
 	}))
 	if r.State != api.AwaitingSetup {
 		return
