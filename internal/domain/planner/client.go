@@ -379,7 +379,7 @@ func (p *plan) confirmRemaining(mr *moduleRollout, pl *api.BlueprintPlacement) s
 }
 
 // isCutOff reports whether one of the lists that the rollout changes for pl has no running member left, although
-// its module has one that is up.
+// its module has one that is up. A new member that has taken the address and port of a listed one counts as that one.
 func (p *plan) isCutOff(mr *moduleRollout, pl *api.BlueprintPlacement) bool {
 	return slices.ContainsFunc(pl.Changes, func(c api.InputChange) bool {
 		mod := p.moduleStates[c.Name]
@@ -387,6 +387,14 @@ func (p *plan) isCutOff(mr *moduleRollout, pl *api.BlueprintPlacement) bool {
 			return false
 		}
 		listed := p.membersOf(pl.Inputs[c.Name])
+		hasListedAddress := func(member api.GroupMember) bool {
+			return slices.ContainsFunc(listed, func(m api.GroupMember) bool {
+				return m.Node == member.Node && m.Address == member.Address && m.Port == member.Port
+			})
+		}
+		if slices.ContainsFunc(p.membersOf(c.To), hasListedAddress) {
+			return false
+		}
 		return !p.anyPlacement(mod.placements, func(member *api.BlueprintPlacement) bool {
 			return member.Declared() && slices.ContainsFunc(listed, func(m api.GroupMember) bool { return m.ID == member.ID })
 		})
