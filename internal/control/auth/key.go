@@ -35,6 +35,7 @@ WHERE id = $1`)
 INSERT INTO api_keys (id, scope, secret_hash, comment, server_uuid, created_at, created_by, expires_at)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`)
 	getRevokedKeyQuery = db.Define("revoked-keys/get", `SELECT secret_hash, server_uuid, expunged, restart FROM revoked_keys WHERE id = $1`)
+	expungedNodeQuery  = db.Define("nodes/expunged-machine", `SELECT server_uuid FROM nodes WHERE node_id = $1 AND policy = 'expunged'`)
 )
 
 // CreateKey creates an API key for a program. Agent keys are created only by approving
@@ -224,7 +225,7 @@ func (s *Service) AuthenticateNode(ctx context.Context, now time.Time, nodeID, k
 	}
 	if !found {
 		// This needs no common snapshot, because the transaction that deletes a key also records the reason.
-		return api.Caller{}, s.Read(ctx, "authenticating", func(r *db.ReadTx) error { return unknownKeyError(r, keyID, nil) })
+		return api.Caller{}, s.Read(ctx, "authenticating", func(r *db.ReadTx) error { return unknownCertificateError(r, nodeID, keyID) })
 	}
 	isOfNode := c.NodeID != "" && c.NodeID == nodeID
 	if !isOfNode || s.hasExpired(now, expiresAt) {
@@ -421,14 +422,33 @@ func unknownKeyError(r db.Querier, id string, givenHash []byte) error {
 	case !isProven:
 		return Unauthenticated()
 	case expunged:
-		p := api.Problemf(api.CodeGone, "machine %s was expunged from the fleet, and this key is permanently revoked; "+
-			"after an operator readmits the machine, register it again without the key", uuid)
-		p.Type = api.TypeExpunged
-		return p
+		return expungedError(uuid)
 	case restart:
 		p := api.Problemf(api.CodeUnauthenticated, "machine %s was reset, so this key is revoked, and the machine is to restart into enrollment", uuid)
 		p.Type = api.TypeRestart
 		return p
 	}
 	return Unauthenticated()
+}
+
+// unknownCertificateError is unknownKeyError for a node's certificate. A restore loses the keys that were issued
+// after the backup, but the certificate still proves which node calls, so that an expunged one can be told to stop.
+func unknownCertificateError(r db.Querier, nodeID, keyID string) error {
+	var uuid string
+	isExpunged, err := r.Get(expungedNodeQuery, []any{nodeID}, &uuid)
+	if err != nil {
+		return err
+	}
+	if isExpunged {
+		return expungedError(uuid)
+	}
+	return unknownKeyError(r, keyID, nil)
+}
+
+// expungedError returns the error that tells the agent of the machine with the given UUID to stop its workloads.
+func expungedError(uuid string) error {
+	p := api.Problemf(api.CodeGone, "machine %s was expunged from the fleet, and this key is permanently revoked; "+
+		"after an operator readmits the machine, register it again without the key", uuid)
+	p.Type = api.TypeExpunged
+	return p
 }
