@@ -35,7 +35,10 @@ WHERE id = $1`)
 INSERT INTO api_keys (id, scope, secret_hash, comment, server_uuid, created_at, created_by, expires_at)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`)
 	getRevokedKeyQuery = db.Define("revoked-keys/get", `SELECT secret_hash, server_uuid, expunged, restart FROM revoked_keys WHERE id = $1`)
-	expungedNodeQuery  = db.Define("nodes/expunged-machine", `SELECT server_uuid FROM nodes WHERE node_id = $1 AND policy = 'expunged'`)
+	// A factory reset also expunges the node, but leaves its machine without a tombstone.
+	expungedNodeQuery = db.Define("nodes/expunged-machine", `
+SELECT n.server_uuid FROM nodes n JOIN tombstones t ON t.server_uuid = n.server_uuid
+WHERE n.node_id = $1 AND n.policy = 'expunged'`)
 )
 
 // CreateKey creates an API key for a program. Agent keys are created only by approving
