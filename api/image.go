@@ -242,6 +242,8 @@ const (
 	EarlyMdadm      = "+mdadm"      // the initramfs has mdadm
 	EarlyAutoOff    = "+auto-off"   // its mdadm.conf forbids assembling an array that the file does not list
 	EarlyRDAuto     = "+rd.auto"    // dracut is told to assemble every array
+	EarlyRDMDOff    = "+rd.md-off"  // a kernel argument forbids that, or limits dracut to the arrays that it names
+	EarlyDiskName   = "+disk-name"  // the root or a boot partition is found by a name such as /dev/sda1
 	EarlyInitrdless = "+initrdless" // GRUB first tries to boot without the initramfs
 )
 

@@ -2,6 +2,7 @@ package installcheck
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 
 	"muster.internal/api"
@@ -11,11 +12,15 @@ import (
 const (
 	installMdadm          = "--install mdadm"
 	addRaid1              = "--append-line /etc/initramfs-tools/modules:raid1"
-	allowEveryArray       = `--run-command "sed -i /^AUTO/d \$(find /etc -name mdadm.conf)"`
+	allowEveryArray       = `--run-command "sed -i -e /^AUTO/d -e /^DEVICE/d \$(find /etc -name mdadm.conf)"`
 	configureDracut       = `--write '/etc/dracut.conf.d/mirror.conf:add_dracutmodules+=" mdraid "; kernel_cmdline+=" rd.auto=1 "'`
 	rebuildInitramfsTools = "--run-command 'update-initramfs -u -k all'"
 	rebuildDracut         = "--run-command 'dracut --force --no-hostonly --regenerate-all'"
 	alwaysUseInitramfs    = `--run-command "sed -i /^GRUB_FORCE_PARTUUID/d \$(find /etc/default/grub* -type f) && update-grub"`
+	alwaysUseUUID         = `--run-command "sed -i /^GRUB_DISABLE_LINUX_UUID/d \$(find /etc/default/grub* -type f) && update-grub"`
+	// The arguments may be in the boot entries, in their sources, or in dracut's settings. grubenv must keep its size.
+	removeMDArguments = `--run-command "grep -rIlsE --exclude=grubenv 'rd[.](auto|md)' /etc /boot | ` +
+		`xargs -r sed -i -E 's/rd[.](auto|md|md[.]uuid)=[[:alnum:]:-]*//g'"`
 	// virt-customize gives the image a machine ID, which all machines would then share.
 	forgetMachineID = "--truncate /etc/machine-id"
 )
@@ -37,6 +42,11 @@ func CheckMirror(name string, v api.ImageVariant) (api.Requirement, error) {
 	if !listed(k.Modules, "raid1") {
 		return r, api.Invalid("image", "%s cannot boot from a mirror: its kernel %s lacks the driver raid1; "+
 			"add a full kernel, on Ubuntu with virt-customize -a FILE --install linux-generic,mdadm, and import it again", name, k.Release)
+	}
+	if k.hasEarly(api.EarlyDiskName) {
+		return r, api.Invalid("image", "%s cannot boot from a mirror: its /etc/fstab or its kernel argument root= has a name such as /dev/sda1, "+
+			"which is one disk and not the mirror; put UUIDs in /etc/fstab, repair root= with this command, and import the image again: "+
+			"virt-customize -a FILE %s %s", name, alwaysUseUUID, forgetMachineID)
 	}
 	faults := k.mirrorFaults()
 	if len(faults) > 0 {
@@ -62,10 +72,12 @@ func (k kernel) mirrorFaults() (faults []string) {
 		faults = append(faults, "its initramfs lacks the driver raid1")
 	}
 	if k.hasEarly(api.EarlyAutoOff) {
-		faults = append(faults, "the AUTO line of its mdadm.conf forbids assembling a new array")
+		faults = append(faults, "the AUTO or DEVICE line of its mdadm.conf forbids assembling a new array")
 	}
-	// The alternative, rd.md.uuid, cannot name an array that does not exist yet.
-	if k.hasEarly(api.EarlyDracut) && !k.hasEarly(api.EarlyRDAuto) {
+	switch {
+	case k.hasEarly(api.EarlyRDMDOff):
+		faults = append(faults, "rd.md=0, rd.auto=0 or rd.md.uuid in its kernel arguments keeps dracut from assembling a new array")
+	case k.hasEarly(api.EarlyDracut) && !k.hasEarly(api.EarlyRDAuto):
 		faults = append(faults, "dracut assembles no new array without rd.auto=1")
 	}
 	if k.hasEarly(api.EarlyInitrdless) {
@@ -85,6 +97,9 @@ func (k kernel) mirrorRemedy() string {
 	}
 	if k.hasEarly(api.EarlyAutoOff) {
 		command = append(command, allowEveryArray)
+	}
+	if k.hasEarly(api.EarlyRDMDOff) {
+		command = append(command, removeMDArguments)
 	}
 	switch {
 	case k.hasEarly(api.EarlyDracut):
@@ -114,6 +129,7 @@ var (
 	dracutCmdline = regexp.MustCompile(`^etc/cmdline(\.d/[^/]+\.conf)?$`)
 	// initrdlessBoot matches what Ubuntu's /etc/grub.d/10_linux writes if GRUB_FORCE_PARTUUID is set.
 	initrdlessBoot = regexp.MustCompile(`(?m)^\s*set partuuid=["']?\w`)
+	rootArgument   = regexp.MustCompile(kernelLine + `[\s"']root=([^\s"']+)`)
 )
 
 // Add notes a file of the initramfs. It calls text, which returns the file's content, only for a few small files.
@@ -127,15 +143,15 @@ func (i *Initramfs) Add(name string, text func() string) {
 	case mdadmProgram.MatchString(name):
 		i.hasMdadm = true
 	case mdadmConfig.MatchString(name):
-		i.autoOff = i.autoOff || forbidsAutoAssembly(text())
+		i.autoOff = i.autoOff || hidesNewArray(text())
 	case dracutCmdline.MatchString(name):
 		i.arguments += text() + "\n"
 	}
 }
 
-// Words returns the description of the initramfs for api.ImageKernel.Early. bootEntries are the image's
-// files that hold kernel arguments.
-func (i *Initramfs) Words(bootEntries []File) []string {
+// Words returns the description of the initramfs for api.ImageKernel.Early. s has the image's kernel
+// arguments and mounts.
+func (i *Initramfs) Words(s Settings) []string {
 	words := []string{api.EarlyOtherGenerator}
 	if i.generator != "" {
 		words[0] = i.generator
@@ -147,11 +163,14 @@ func (i *Initramfs) Words(bootEntries []File) []string {
 		words = append(words, api.EarlyAutoOff)
 	}
 	arguments := i.arguments
-	for _, f := range bootEntries {
+	for _, f := range s.BootEntries {
 		arguments += f.Text + "\n"
 	}
-	if i.generator == api.EarlyDracut && dracutAssemblesArrays(arguments) {
-		words = append(words, api.EarlyRDAuto)
+	if i.generator == api.EarlyDracut {
+		words = append(words, dracutWords(arguments)...)
+	}
+	if bootsByDiskName(arguments, s.Mounts) {
+		words = append(words, api.EarlyDiskName)
 	}
 	if initrdlessBoot.MatchString(arguments) {
 		words = append(words, api.EarlyInitrdless)
@@ -159,42 +178,70 @@ func (i *Initramfs) Words(bootEntries []File) []string {
 	return words
 }
 
-// forbidsAutoAssembly reports whether the text of an mdadm.conf keeps mdadm from assembling an unlisted
-// array with metadata 1.0. The first word of the AUTO line that applies decides; see mdadm.conf(5).
-func forbidsAutoAssembly(config string) bool {
+// bootsByDiskName reports whether the kernel arguments or the mounts name a system partition by its disk.
+// mdadm removes the partitions of a mirror's members, so the boot would wait for that name in vain.
+func bootsByDiskName(arguments string, mounts []Mount) bool {
+	for _, match := range rootArgument.FindAllStringSubmatch(arguments, -1) {
+		if deviceName.MatchString(match[1]) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(mounts, func(m Mount) bool {
+		return (m.Path == "/" || contains("/boot", m.Path)) && deviceName.MatchString(m.Source)
+	})
+}
+
+// hidesNewArray reports whether the text of an mdadm.conf may keep mdadm from assembling an unlisted
+// array with metadata 1.0 on whole disks; see mdadm.conf(5).
+func hidesNewArray(config string) bool {
+	var auto, devices []string
 	for line := range strings.Lines(config) {
+		line, _, _ = strings.Cut(line, "#")
 		words := strings.Fields(strings.ToLower(line))
-		if len(words) == 0 || words[0] != "auto" {
+		if len(words) == 0 {
 			continue
 		}
-		for _, word := range words[1:] {
-			switch word {
-			case "+1.x", "+1", "+all", "yes", "homehost":
-				return false
-			case "-1.x", "-1", "-all", "no":
-				return true
-			}
+		switch words[0] {
+		case "auto":
+			auto = append(auto, words[1:]...)
+		case "device":
+			devices = append(devices, words[1:]...)
+		}
+	}
+	// The word partitions stands for all block devices. A list of patterns was written for another machine.
+	if len(devices) > 0 && !slices.Contains(devices, "partitions") {
+		return true
+	}
+	// The first word that applies decides. With homehost, mdadm 4.2 assembles an array whose host is "any".
+	for _, word := range auto {
+		switch {
+		case word == "yes", word == "homehost", word == "+all", strings.HasPrefix(word, "+1"):
+			return false
+		case word == "no", word == "-all", strings.HasPrefix(word, "-1"):
+			return true
 		}
 	}
 	return false
 }
 
-// dracutAssemblesArrays reports whether kernel arguments make dracut assemble an array that they do not
-// name. A later argument overrides an earlier one; see dracut.cmdline(7).
-func dracutAssemblesArrays(arguments string) bool {
-	auto, md := false, true
+// dracutWords returns api.EarlyRDAuto if kernel arguments make dracut assemble an array that they do not name,
+// api.EarlyRDMDOff if they forbid that, and otherwise nothing. A later argument overrides an earlier
+// one; see dracut.cmdline(7).
+func dracutWords(arguments string) []string {
+	values := map[string]string{}
 	for line := range strings.Lines(arguments) {
 		line, _, _ = strings.Cut(line, "#")
 		for word := range strings.FieldsSeq(line) {
 			name, value, _ := strings.Cut(strings.Trim(word, `"'`), "=")
-			isOn := value != "0" && value != "no" && value != "off"
-			switch name {
-			case "rd.auto":
-				auto = isOn
-			case "rd.md":
-				md = isOn
-			}
+			values[name] = value
 		}
 	}
-	return auto && md
+	isOff := func(name string) bool { return slices.Contains([]string{"0", "no", "off"}, values[name]) }
+	if isOff("rd.md") || isOff("rd.auto") || values["rd.md.uuid"] != "" {
+		return []string{api.EarlyRDMDOff}
+	}
+	if _, isSet := values["rd.auto"]; isSet {
+		return []string{api.EarlyRDAuto}
+	}
+	return nil
 }

@@ -1,6 +1,9 @@
 package installcheck
 
 import (
+	"os"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -10,12 +13,12 @@ import (
 )
 
 // imageWithInitramfs returns an image whose initramfs has these files, by name, and the driver raid1 if it has mdadm.
-func imageWithInitramfs(files map[string]string, grubConfig string) api.ImageVariant {
+func imageWithInitramfs(files map[string]string, grubConfig string, mounts ...Mount) api.ImageVariant {
 	var initramfs Initramfs
 	for name, text := range files {
 		initramfs.Add(name, func() string { return text })
 	}
-	early := initramfs.Words([]File{{Text: grubConfig}})
+	early := initramfs.Words(Settings{BootEntries: []File{{Text: grubConfig}}, Mounts: mounts})
 	if initramfs.hasMdadm {
 		early = append(early, "raid1")
 	}
@@ -46,6 +49,12 @@ func TestImageThatAssemblesAMirror(t *testing.T) {
 			imageWithInitramfs(files{dracutMark: "", mdadmFile: "", "etc/cmdline.d/01-default.conf": " rd.auto=1 \n"}, ""), api.RequirementMet,
 		},
 		{"AUTO allows 1.x", imageWithInitramfs(files{debianMark: "", mdadmFile: "", "etc/mdadm.conf": "AUTO +imsm +1.x -all"}, ""), api.RequirementMet},
+		{"all devices", imageWithInitramfs(files{debianMark: "", mdadmFile: "", "etc/mdadm.conf": "DEVICE containers partitions"}, ""), api.RequirementMet},
+		{
+			"only a data disk has a disk's name",
+			imageWithInitramfs(files{debianMark: "", mdadmFile: ""}, "linux /vmlinuz root=PARTUUID=6ec7-01", Mount{Source: "/dev/vdb", Path: "/mnt"}),
+			api.RequirementMet,
+		},
 		{"another generator", imageWithInitramfs(files{"sbin/mdadm": ""}, ""), api.RequirementUnchecked},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -72,9 +81,25 @@ func TestImageThatCannotAssembleAMirror(t *testing.T) {
 			"lacks mdadm", "virt-customize -a FILE --install mdadm --run-command 'update-initramfs -u -k all'",
 		},
 		{"dracut without mdadm", imageWithInitramfs(files{dracutMark: ""}, "rd.auto"), "lacks mdadm", "--install mdadm --write"},
-		{"dracut without rd.auto", imageWithInitramfs(files{dracutMark: "", mdadmFile: ""}, "rd.md.uuid=1 # rd.auto"), "rd.auto=1", "dracut --force"},
-		{"dracut with rd.md=0", imageWithInitramfs(files{dracutMark: "", mdadmFile: ""}, "rd.auto rd.md=0"), "rd.auto=1", "dracut --force"},
-		{"AUTO forbids it", imageWithInitramfs(files{debianMark: "", mdadmFile: "", "etc/mdadm/mdadm.conf": "AUTO -all"}, ""), "AUTO line", "/^AUTO/d"},
+		{"dracut without rd.auto", imageWithInitramfs(files{dracutMark: "", mdadmFile: ""}, "ro # rd.auto"), "rd.auto=1", "dracut --force"},
+		{"dracut with rd.md=0", imageWithInitramfs(files{dracutMark: "", mdadmFile: ""}, "rd.auto rd.md=0"), "rd.md=0", "dracut --force"},
+		{
+			"AUTO forbids a version of 1.x", imageWithInitramfs(files{debianMark: "", mdadmFile: "", "etc/mdadm.conf": "AUTO -1.2"}, ""),
+			"AUTO or DEVICE line", "/^AUTO/d",
+		},
+		{
+			"DEVICE lists partitions of disks", imageWithInitramfs(files{debianMark: "", mdadmFile: "", "etc/mdadm.conf": "DEVICE /dev/sd*[0-9]"}, ""),
+			"AUTO or DEVICE line", "/^DEVICE/d",
+		},
+		{
+			"root= has a disk's name", imageWithInitramfs(files{debianMark: "", mdadmFile: ""}, "\tlinux /vmlinuz root=/dev/sda1 ro"),
+			"a name such as /dev/sda1", "GRUB_DISABLE_LINUX_UUID",
+		},
+		{
+			"fstab has a disk's name", imageWithInitramfs(files{debianMark: "", mdadmFile: ""}, "", Mount{Source: "/dev/vda15", Path: "/boot/efi"}),
+			"a name such as /dev/sda1", "put UUIDs in /etc/fstab",
+		},
+		{"AUTO forbids it", imageWithInitramfs(files{debianMark: "", mdadmFile: "", "etc/mdadm/mdadm.conf": "AUTO -all"}, ""), "AUTO or DEVICE line", "/^AUTO/d"},
 		{
 			"Ubuntu boots without its initramfs", imageWithInitramfs(files{debianMark: "", mdadmFile: ""}, "set partuuid=6ec7-01\n"),
 			"without its initramfs", "update-grub",
@@ -95,6 +120,63 @@ func TestImageThatCannotAssembleAMirror(t *testing.T) {
 				if !strings.Contains(err.Error(), want) {
 					t.Errorf("CheckMirror returned %q, which lacks %q", err, want)
 				}
+			}
+		})
+	}
+}
+
+// virtCustomize stands for the program. It applies the arguments that edit files, and skips the others.
+const virtCustomize = `customize() {
+	while [ $# -gt 1 ]; do
+		case $1:$2 in
+		--run-command:*sed*) sh -c "$2" ;;
+		--write:*) echo "${2#*:}" >"${2%%:*}" ;;
+		esac
+		shift
+	done
+}
+`
+
+func TestRepairCommandRemovesDracutsObstacles(t *testing.T) {
+	for _, argument := range []string{"rd.md=0", "rd.md=off", "rd.auto=0", "rd.md.uuid=0a1b2c3d:0a1b2c3d:0a1b2c3d:0a1b2c3d"} {
+		t.Run(argument, func(t *testing.T) {
+			root := t.TempDir()
+			entry, settings := filepath.Join(root, "boot/entry.conf"), filepath.Join(root, "etc/dracut.conf.d/mirror.conf")
+			for name, text := range map[string]string{entry: "options root=UUID=1 " + argument + " quiet\n", settings: ""} {
+				if err := os.MkdirAll(filepath.Dir(name), 0o755); err != nil {
+					t.Fatal(err)
+				}
+				if err := os.WriteFile(name, []byte(text), 0o644); err != nil {
+					t.Fatal(err)
+				}
+			}
+			read := func(name string) string {
+				text, err := os.ReadFile(name)
+				if err != nil {
+					t.Fatal(err)
+				}
+				return string(text)
+			}
+			check := func() error {
+				initramfs := map[string]string{dracutMark: "", mdadmFile: "", "etc/cmdline.d/01-default.conf": read(settings)}
+				_, err := CheckMirror("rocky", imageWithInitramfs(initramfs, read(entry)))
+				return err
+			}
+
+			refusal := check()
+			if refusal == nil {
+				t.Fatal("CheckMirror accepted the image before its repair")
+			}
+			_, arguments, _ := strings.Cut(refusal.Error(), "virt-customize")
+			arguments = strings.NewReplacer("/etc", root+"/etc", "/boot", root+"/boot").Replace(arguments)
+			if out, err := exec.Command("sh", "-ec", virtCustomize+"customize"+arguments).CombinedOutput(); err != nil {
+				t.Fatalf("virt-customize%s: %v: %s", arguments, err, out)
+			}
+			if err := check(); err != nil {
+				t.Errorf("CheckMirror returned %v after the repair, want no error", err)
+			}
+			if diff := cmp.Diff([]string{"options", "root=UUID=1", "quiet"}, strings.Fields(read(entry))); diff != "" {
+				t.Errorf("the repair left other kernel arguments (-want +got):\n%s", diff)
 			}
 		})
 	}

@@ -50,9 +50,8 @@ func (s moduleSet) add(file string) {
 	}
 }
 
-// describeKernel describes the newest kernel, which boot loaders start by default. bootEntries are
-// the files that hold its arguments.
-func (in *inspection) describeKernel(bootEntries []installcheck.File) error {
+// describeKernel describes the newest kernel, which boot loaders start by default.
+func (in *inspection) describeKernel(settings installcheck.Settings) error {
 	lib, release, err := in.findKernel()
 	if err != nil {
 		return err
@@ -103,7 +102,7 @@ func (in *inspection) describeKernel(bootEntries []installcheck.File) error {
 			"whether the image's initramfs has the driver of the system disk: "+err.Error())
 		return nil
 	}
-	for _, word := range initramfs.Words(bootEntries) {
+	for _, word := range initramfs.Words(settings) {
 		early[word] = true
 	}
 	in.Kernel.Early = early.String()

@@ -68,7 +68,7 @@ func describe(disk *io.SectionReader) *api.ImageSystem {
 	settings.BootEntries = append(in.files("/boot/loader/entries", ".conf"), in.file("/boot/grub/grub.cfg"),
 		in.file("/boot/grub2/grub.cfg"))
 	settings.Describe(&in.ImageSystem)
-	if err := in.describeKernel(settings.BootEntries); err != nil {
+	if err := in.describeKernel(settings); err != nil {
 		in.Unchecked = append(in.Unchecked, "the image's drivers: "+err.Error())
 	}
 	in.Obstacles, in.Unchecked = cleanNotes(in.Obstacles), cleanNotes(in.Unchecked)
