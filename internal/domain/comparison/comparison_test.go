@@ -284,6 +284,17 @@ func TestTrackMissing(t *testing.T) {
 	}
 }
 
+func TestPulledVirtioDiskIsNoMissingController(t *testing.T) {
+	for _, id := range []string{"1af4:1001", "1af4:1042"} {
+		withDisk := inventoryOf(1, func(m *sim.Machine) {
+			m.Parts.PCI = append(m.Parts.PCI, api.PCIDevice{Kind: api.PCIStorage, Address: "0000:00:04.0", Part: id})
+		})
+		if got := comparison.TrackMissing(nil, withDisk, inventoryOf(1, nil)); len(got) > 0 {
+			t.Errorf("TrackMissing returned %v after the disk %s was pulled, want nothing", got, id)
+		}
+	}
+}
+
 // TestVendorsSettings gives five machines the settings of a real one, if MUSTER_HARDWARE_DATA has recordings.
 func TestVendorsSettings(t *testing.T) {
 	samples := map[string]map[string]string{"own": {"Turbo": "On", "AdminPassword": "hunter2",

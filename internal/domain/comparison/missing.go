@@ -28,6 +28,9 @@ const (
 var (
 	partKinds = []string{kindProcessor, kindDIMM, kindGPU, kindNetwork, kindStorage}
 	cardKinds = map[api.PCIKind]string{api.PCIGPU: kindGPU, api.PCINetwork: kindNetwork, api.PCIStorage: kindStorage}
+	// virtioDisks holds the PCI IDs of virtio's block device, which has the class of a storage controller but
+	// is one disk, as an NVMe drive is (Virtio 1.2, section 4.1.2).
+	virtioDisks = []string{"1af4:1001", "1af4:1042"}
 )
 
 // listParts returns the parts by kind. A kind that the inventory did not read has no entry, while a kind
@@ -47,7 +50,7 @@ func listParts(h api.Hardware) map[string][]Part {
 		parts[kindGPU], parts[kindNetwork], parts[kindStorage] = nil, nil, nil
 	}
 	for _, d := range h.PCI {
-		if kind := cardKinds[d.Kind]; kind != "" {
+		if kind := cardKinds[d.Kind]; kind != "" && !slices.Contains(virtioDisks, d.Part) {
 			add(Part{kind, d.Address, d.Part})
 		}
 	}
