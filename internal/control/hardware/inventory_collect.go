@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/hex"
+	"encoding/json"
 	"slices"
 
 	"muster.internal/api"
@@ -32,7 +33,8 @@ WHERE identity = $1 AND server_uuid <> $2
 ORDER BY until IS NOT NULL, since DESC, server_uuid
 LIMIT 1`)
 
-	setDiskMissingQuery = db.Define("disks/missing", `UPDATE disks SET missing_since = $2 WHERE disk_id = $1`)
+	setDiskMissingQuery  = db.Define("disks/missing", `UPDATE disks SET missing_since = $2 WHERE disk_id = $1`)
+	setDiskDocumentQuery = db.Define("disks/document", `UPDATE disks SET document = $2 WHERE disk_id = $1`)
 )
 
 // Audit actions for adopted disks that disappear and reappear.
@@ -162,6 +164,9 @@ func (op Operations) saveInventory(ctx context.Context, report api.Hardware) err
 		if err := updateMissingDisks(t, m, attached); err != nil {
 			return err
 		}
+		if err := updateDiskPaths(t, attached); err != nil {
+			return err
+		}
 		if err := SaveForeignWorkloads(t, m, h); err != nil {
 			return err
 		}
@@ -170,6 +175,27 @@ func (op Operations) saveInventory(ctx context.Context, report api.Hardware) err
 		}
 		return adoptByPolicy(t, m, attached)
 	})
+}
+
+// updateDiskPaths records the present paths of the disks in service. The kernel names disks in the order in
+// which it finds them, so after the loss of one, the path at which a disk was adopted may lead to another.
+func updateDiskPaths(t *store.Tx, attached []disklayout.Attached) error {
+	for _, d := range attached {
+		recorded := d.Record.Disk
+		hasMoved := recorded.Path != d.Path || !slices.Equal(recorded.Paths, d.Paths)
+		if !d.InService() || d.Unusable != "" || !hasMoved {
+			continue
+		}
+		recorded.Path, recorded.Paths = d.Path, d.Paths
+		document, err := json.Marshal(recorded)
+		if err != nil {
+			return err
+		}
+		if err := t.UpdateOne(setDiskDocumentQuery, d.Record.ID, string(document)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // updateMissingDisks records which of the node's disks have gone missing or reappeared. It

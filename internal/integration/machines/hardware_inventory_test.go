@@ -226,6 +226,24 @@ func TestDiskMissingAndReinserted(t *testing.T) {
 	})
 }
 
+func TestDiskIsListedAtItsPresentPath(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		g := NewDiskFixture(t, s)
+		g.ReportDisks(0, DiskInSlot("sdx", "X1"))
+		adopted := Must[api.AdoptedDisk](t)(g.Adopt(0, "X1"))
+
+		g.ReportDisks(0, DiskInSlot("sdw", "X1"), DiskInSlot("sdx", "OTHER"))
+		listed := Must[[]api.NodeDisk](t)(api.All(t.Context(), s.Hardware.ListDisks, api.DiskFilter{Search: adopted.ID}))
+		if len(listed) != 1 {
+			t.Fatalf("ListDisks returned %d disks, want 1", len(listed))
+		}
+		if got, want := listed[0].Disk.Path, "/dev/sdw"; got != want {
+			t.Errorf("ListDisks returned the path %s, want %s", got, want)
+		}
+		CheckStore(t, s)
+	})
+}
+
 // An operator can adopt an expunged disk again under a new ID. A disk that holds data
 // is always rejected.
 func TestReadoptDisk(t *testing.T) {
