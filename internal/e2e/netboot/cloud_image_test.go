@@ -54,7 +54,7 @@ var installerImage = sync.OnceValues(func() (string, error) {
 
 const (
 	cloudSecret   = "a-secret-in-the-user-data"
-	cloudUserData = "#cloud-config\nlocale: false\nssh_genkeytypes: [ed25519]\nssh: {emit_keys_to_console: false}\ngrub_dpkg: {enabled: false}\n" +
+	cloudUserData = "#cloud-config\nlocale: 'false'\nssh_genkeytypes: [ed25519]\nssh: {emit_keys_to_console: false}\ngrub_dpkg: {enabled: false}\n" +
 		"write_files:\n- {path: /etc/from-user-data, content: " + cloudSecret + "}\n"
 	cloudDiskSize = 3 << 30
 )

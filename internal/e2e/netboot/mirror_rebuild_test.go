@@ -63,7 +63,8 @@ func TestMirrorRebuildInVM(t *testing.T) {
 }
 
 // TestMirrorWithReturningDiskInVM lets a disk return to its mirror twice: once merely outdated, and once after the
-// machine has booted from it alone. In between, it replaces a disk that still works.
+// machine has booted from it alone. In between, it replaces a disk that still works. In the end, the machine
+// is erased, including the disk that the mirror does not use.
 func TestMirrorWithReturningDiskInVM(t *testing.T) {
 	testbed.Part(t, "vm-mirror-return")
 	l := newRebuildLab(t, lab.BIOS)
@@ -107,6 +108,8 @@ func TestMirrorWithReturningDiskInVM(t *testing.T) {
 	if l.diskSum(loser) != before[loser] {
 		t.Errorf("disk %d has changed, although the mirror runs without it", loser)
 	}
+
+	l.eraseMachine(l.node, 0, 2)
 }
 
 // A rebuildLab has a node on a healthy mirror of the disks 0 and 1. The blank disks 2 and 3 are not attached.

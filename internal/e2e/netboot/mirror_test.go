@@ -2,6 +2,7 @@ package netboot
 
 import (
 	"bytes"
+	"encoding/base64"
 	"fmt"
 	"os"
 	"regexp"
@@ -18,6 +19,9 @@ import (
 
 // mirrorDiskSize is the size of the first disk of a mirror. The second is larger.
 const mirrorDiskSize = 1280 << 20
+
+// newKernel is a higher version than that of the image's kernel.
+const newKernel = "6.99.0-1-cloud-amd64"
 
 // TestMirrorInVMWithUEFI installs a mirror, and boots from each disk alone after an update. A reinstallation on
 // one disk must then clear the other.
@@ -109,6 +113,7 @@ func (l *cloudLab) installMirror(hostname string) (nodeID string) {
 	id := l.installNode(hostname, "--disks", l.m.DiskSerial(0)+","+l.m.DiskSerial(1))
 	l.expectMirror(`\[UU\]`)
 	l.expect("df -BM --output=size /", `\b1[12]\d\dM`)
+	l.expect("sudo grep -F 'Invalid cloud-config' /var/log/cloud-init.log || echo none", `^none`)
 	return id
 }
 
@@ -119,15 +124,15 @@ func (l *cloudLab) expectMirror(members string) {
 		`(?s)^/dev/md\d+p1\n/dev/md\d+p15\n.*super 1\.0 .*`+members)
 }
 
-// updateBootFiles does what the packages of the kernel and of GRUB do when they are updated. The kernel's command
-// line gets a word by which bootOnlyFrom recognizes the new files.
+// updateBootFiles does what the packages of the kernel and of GRUB do when they are updated. It installs newKernel.
 func (l *cloudLab) updateBootFiles() {
 	l.Helper()
 	started := time.Now()
-	l.expect("echo GRUB_CMDLINE_LINUX_DEFAULT=updated | sudo tee -a /etc/default/grub", ``)
 	l.expect("sudo sh -ec 'dpkg-trigger --no-await /usr/lib/grub/i386-pc; dpkg --configure --pending' 2>&1",
 		`(?s)i386-pc.*No error reported.*x86_64-efi.*No error reported`)
-	l.expect("sudo sh -ec 'update-initramfs -u; update-grub; sync' 2>&1", `Found initrd image`)
+	script := base64.StdEncoding.EncodeToString(must[[]byte](l.T)(os.ReadFile("testdata/new-kernel.sh")))
+	l.expect("echo "+script+" | base64 -d >/tmp/new-kernel.sh", ``)
+	l.expect("sudo sh /tmp/new-kernel.sh "+newKernel+" 2>&1", `Found initrd image: /boot/initrd.img-`+newKernel)
 	l.Logf("updated after %s", time.Since(started).Round(time.Second))
 }
 
@@ -144,7 +149,23 @@ func (l *cloudLab) bootOnlyFrom(disks ...int) {
 	l.awaitSSH()
 	l.Logf("booted from the disks %v after %s", disks, time.Since(started).Round(time.Second))
 	l.expectMirror(`\[2/1\]`)
-	l.expect("cat /proc/cmdline", ` updated\b`)
+	l.expect("cat /proc/cmdline", `^BOOT_IMAGE=/boot/vmlinuz-`+newKernel)
+}
+
+// eraseMachine erases the machine of a running node, which has exactly these disks. Each must end with only zeros,
+// and with a certificate.
+func (l *cloudLab) eraseMachine(nodeID string, disks ...int) {
+	l.Helper()
+	l.run("machine", "expunge", nodeID, "--erase", "--reason", "returned", "--yes", "--serial", l.m.Serial)
+	if err := l.Until(l.ctx, "the machine is off", func() (bool, error) { return !l.m.On(), nil }); err != nil {
+		l.Fatalf("%v%s", err, l.m.Tail())
+	}
+	for _, n := range disks {
+		if blocks := dataBlocks(l.T, l.m, n); blocks > 0 {
+			l.Errorf("disk %d has data in %d blocks after the erasure, want none", n, blocks)
+		}
+		l.run("disk", "erasure", "certificate", l.m.DiskSerial(n))
+	}
 }
 
 // diskContents returns what a survey would find on disk n.
