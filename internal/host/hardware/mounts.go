@@ -1,6 +1,8 @@
 package hardware
 
 import (
+	"cmp"
+	"fmt"
 	"io/fs"
 	"path"
 	"path/filepath"
@@ -44,7 +46,7 @@ func (m *System) BootMounts() (all []api.MountedDisks) {
 	for _, point := range []string{"/", "/boot", "/boot/efi"} {
 		mounted := api.MountedDisks{Path: point}
 		names := disksBelow(m.Sys, mountedDevice(m.Sys, mounts, point))
-		mounted.OnArray = slices.ContainsFunc(names, func(name string) bool { return Exists(m.Sys, path.Join("class/block", name, "md")) })
+		mounted.OnArray = firstArray(m.Sys, names) != ""
 		for _, d := range disks {
 			if slices.Contains(names, path.Base(d.Path)) {
 				d.Contents = nil
@@ -58,6 +60,26 @@ func (m *System) BootMounts() (all []api.MountedDisks) {
 	return all
 }
 
+// RootArray returns the kernel's name of the MD array that holds the root file system, or "" if there is none.
+// The file system may be on a partition of the array, or on a logical volume there.
+func RootArray(sys, proc fs.FS) (string, error) {
+	mounts, err := ReadMounts(proc)
+	if err != nil {
+		return "", fmt.Errorf("finding the root file system: %w", err)
+	}
+	return firstArray(sys, disksBelow(sys, mountedDevice(sys, mounts, "/"))), nil
+}
+
+// firstArray returns the first of the named block devices that is an MD array, or "".
+func firstArray(sys fs.FS, names []string) string {
+	for _, name := range names {
+		if Exists(sys, path.Join("class/block", name, "md")) {
+			return name
+		}
+	}
+	return ""
+}
+
 // mountedDevice returns the kernel's name of the block device at a mount point, or "".
 func mountedDevice(sys fs.FS, mounts []Mount, point string) (name string) {
 	for _, m := range mounts {
@@ -66,7 +88,8 @@ func mountedDevice(sys fs.FS, mounts []Mount, point string) (name string) {
 		}
 		target, err := fs.ReadLink(sys, "dev/block/"+m.Device)
 		if err != nil { // btrfs reports a device number that belongs to no block device
-			target, _ = filepath.EvalSymlinks(m.Source)
+			resolved, _ := filepath.EvalSymlinks(m.Source)
+			target = cmp.Or(resolved, m.Source)
 		}
 		name = target[strings.LastIndex(target, "/")+1:]
 	}

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"muster.internal/internal/host/hardware"
 )
 
 // An Array is an MD array that the kernel knows.
@@ -108,21 +110,17 @@ func (a *Array) Dir() string { return path.Join("block", a.Device, "md") }
 
 const sectorSize = 512 // sysfs counts in these units, whatever the disk's own sector size is
 
-// List returns all arrays, including inactive ones, ordered by name. sys is /sys.
-func List(sys fs.FS) ([]Array, error) {
-	dirs, err := fs.Glob(sys, "block/*/md")
+// Root returns the array that holds the root file system, or nil if the root is on no array. sys and proc
+// are /sys and /proc.
+func Root(sys, proc fs.FS) (*Array, error) {
+	device, err := hardware.RootArray(sys, proc)
 	if err != nil {
 		return nil, err
 	}
-	var all []Array
-	for _, dir := range dirs {
-		a, err := Read(sys, path.Base(path.Dir(dir)))
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, *a)
+	if device == "" {
+		return nil, nil
 	}
-	return all, nil
+	return Read(sys, device)
 }
 
 // Read returns the array with the kernel's name device, such as md127. The error wraps fs.ErrNotExist if

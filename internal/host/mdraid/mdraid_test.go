@@ -34,12 +34,12 @@ func rebuildingMirror() fstest.MapFS {
 	return sys
 }
 
-func TestList(t *testing.T) {
-	got, err := List(rebuildingMirror())
+func TestRead(t *testing.T) {
+	got, err := Read(rebuildingMirror(), "md127")
 	if err != nil {
-		t.Fatalf("List: %v", err)
+		t.Fatalf("Read: %v", err)
 	}
-	want := []Array{{
+	want := &Array{
 		Device: "md127", UUID: "0a0b0c0d-0102-0304-0506-0708090a0b0c", Level: "raid1", Metadata: "1.0", State: "clean",
 		Slots: 2, Degraded: 1, MemberSize: 4 << 20,
 		Members: []Member{
@@ -48,9 +48,9 @@ func TestList(t *testing.T) {
 			{Device: "sdc", Entry: "dev-sdc", Slot: 0},
 		},
 		Sync: Sync{Action: Recover, Done: 1 << 20, Total: 4 << 20},
-	}}
+	}
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("List returned other arrays (-want +got):\n%s", diff)
+		t.Errorf("Read returned another array (-want +got):\n%s", diff)
 	}
 }
 

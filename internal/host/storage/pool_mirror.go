@@ -68,8 +68,8 @@ func (r *mirror) read() (*mirrorState, error) {
 	return s, nil
 }
 
-// mustRead is read for a caller that has already seen the mirror.
-func (r *mirror) mustRead() (*mirrorState, error) {
+// readExisting is read for a caller that has already seen the mirror.
+func (r *mirror) readExisting() (*mirrorState, error) {
 	s, err := r.read()
 	if err != nil {
 		return nil, err

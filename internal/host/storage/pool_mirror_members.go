@@ -45,7 +45,7 @@ func (r *mirror) set(a *mdraid.Array, name, value string) error {
 
 // locked calls change with the mirror's state, while no other goroutine or process of the agent changes the mirror.
 func (r *mirror) locked(change func(*mirrorState) error) error {
-	s, err := r.mustRead()
+	s, err := r.readExisting()
 	if err != nil {
 		return err
 	}
@@ -57,20 +57,20 @@ func (r *mirror) locked(change func(*mirrorState) error) error {
 	if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX); err != nil {
 		return fmt.Errorf("locking the mirror %s: %w", s.Device, err)
 	}
-	if s, err = r.mustRead(); err != nil {
+	if s, err = r.readExisting(); err != nil {
 		return err
 	}
 	return change(s)
 }
 
 // frozen is like locked, and also keeps the kernel from starting or completing a rebuild. If the agent is
-// killed meanwhile, tend thaws the mirror.
+// killed meanwhile, updateBootability thaws the mirror.
 func (r *mirror) frozen(change func(*mirrorState) error) error {
 	return r.locked(func(before *mirrorState) error {
 		if err := r.set(before.Array, "sync_action", string(mdraid.Frozen)); err != nil {
 			return err
 		}
-		s, err := r.mustRead()
+		s, err := r.readExisting()
 		if err == nil {
 			err = change(s)
 		}
@@ -113,7 +113,7 @@ func (r *mirror) releaseForRebuild(p *inventory.Pool, want *resource.PoolMember)
 // checkFree is freeForPool for the mirror. The open disk must be large enough, and be blank or stale, meaning
 // that it holds only an earlier state of this mirror.
 func (r *mirror) checkFree(d api.Disk, f *os.File) (stale bool, err error) {
-	s, err := r.mustRead()
+	s, err := r.readExisting()
 	if err != nil {
 		return false, err
 	}

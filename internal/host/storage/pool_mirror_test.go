@@ -218,18 +218,18 @@ func TestHalfCopiedDiskIsMadeUnbootable(t *testing.T) {
 	f.addMember("vdb", "1", "spare")
 	f.setAttribute("sync_action", "frozen")
 	err := f.locked(func(s *mirrorState) error {
-		_, err := f.tend(s)
+		_, err := f.updateBootability(s)
 		return err
 	})
 	if err != nil {
-		t.Fatalf("tend: %v", err)
+		t.Fatalf("updateBootability: %v", err)
 	}
 	got := map[string]string{
 		"signature": f.content("dev/vdb")[bootSignatureOffset:512], "state": f.attribute("dev-vdb/state"), "action": f.attribute("sync_action"),
 	}
 	want := map[string]string{"signature": "\xaa\x55", "state": "writemostly", "action": "idle"}
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("tend left another state (-want +got):\n%s", diff)
+		t.Errorf("updateBootability left another state (-want +got):\n%s", diff)
 	}
 }
 

@@ -44,7 +44,7 @@ func (m *PoolManager) WatchMirror(ctx context.Context, changed func(rebuilt bool
 		events, _ := os.Open(filepath.Join(m.Root, "proc/mdstat")) // without the file, the wait below times out
 		wait := rebuildPollInterval
 		err := r.locked(func(s *mirrorState) error {
-			rebuilt, err := r.tend(s)
+			rebuilt, err := r.updateBootability(s)
 			activity := r.describeActivity(s.Array)
 			if activity == "" && err == nil {
 				wait = idlePollInterval
@@ -80,10 +80,10 @@ func awaitEvent(ctx context.Context, mdstat *os.File, timeout time.Duration) {
 	_, _ = unix.Poll(files, int(timeout.Milliseconds())) // an interrupted wait only causes an early look
 }
 
-// tend keeps each member that is receiving its data from being booted, and makes it bootable once it has all of
-// it. tend needs no record of its own, so it continues after a power cut, and also covers a disk that an operator
-// has added with mdadm. It reports whether a member has become bootable.
-func (r *mirror) tend(s *mirrorState) (rebuilt bool, err error) {
+// updateBootability keeps each member that is receiving its data from being booted, and makes it bootable once
+// it has all of it. It needs no record of its own, so it continues after a power cut, and also covers a disk that
+// an operator has added with mdadm. It reports whether a member has become bootable.
+func (r *mirror) updateBootability(s *mirrorState) (rebuilt bool, err error) {
 	for _, member := range s.Members {
 		switch {
 		case !member.IsActive():
