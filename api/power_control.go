@@ -121,6 +121,8 @@ type MachinePower struct {
 	Error      string     `json:"error,omitempty"` // why the last call failed
 	// Operation is the latest requested action.
 	Operation *PowerOperation `json:"operation,omitempty"`
+	// RunsStep is set while an operator's step runs on the machine. Only a forced power cut interrupts it.
+	RunsStep bool `json:"runs_step,omitempty"`
 }
 
 // PowerID returns the ID by which a PowerService knows the machine, or "" if it has none.

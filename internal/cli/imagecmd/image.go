@@ -228,6 +228,9 @@ func imageShow(a *cmdutil.App) *cobra.Command {
 			}
 			return a.PrintResult(shownImage{i, outdated}, func(w io.Writer) {
 				a.PrintFields(w, "name", display.ImageName(i), "kind", i.Kind, "digest", i.Digest, "added", i.AddedAt, "comment", i.Comment)
+				if i.Build != nil && len(i.Build.Steps) > 0 {
+					a.PrintFields(w, "steps", strings.Join(i.Build.Steps, ", "))
+				}
 				for _, v := range i.Variants {
 					fmt.Fprintln(w)
 					zfs := cmp.Or(v.ZFS, new(api.ZFSImplementation))

@@ -157,6 +157,11 @@ func machineIsErased(a *cmdutil.App, f api.Fleet, d *api.NodeDetail) cmdutil.Con
 			return "", cmdutil.WithHint(fmt.Errorf("disk %s is not erased: %s; erase it in another node, or destroy it",
 				diskcmd.ErasedDiskName(s.Disk), display.Clean(s.Reason)), list)
 		}
+		for _, s := range d.Erasure.Skipped {
+			if s.Missing {
+				a.Warn(a.Stderr, "disk %s was missing and still holds its data; erase it in another node, or destroy it", diskcmd.ErasedDiskName(s.Disk))
+			}
+		}
 		// Do not suggest the hostname, because another node may have taken it by now.
 		ref := status.CommandArgument(d.Serial, d.ServerUUID)
 		fmt.Fprintf(a.Stderr, "save the certificates: muster disk erasure certificate %s > %s.json\n", ref, ref)

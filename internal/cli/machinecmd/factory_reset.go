@@ -69,6 +69,7 @@ func resetMachine(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, r api.Regis
 		method = plan.Restart
 	}
 	change := resetChange(a, r, plan, method)
+	approveFlags := reinstallFlags(r.DiskLayout)
 	r, err = cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Registration, error) {
 		return f.ResetMachine(ctx, r.ServerUUID, method)
 	})
@@ -82,7 +83,21 @@ func resetMachine(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, r api.Regis
 	if err := a.PrintResult(r, func(w io.Writer) { printRegistrationResult(w, r, "is awaiting setup again") }); err != nil {
 		return err
 	}
-	return followReset(c.Context(), a, f, r, plan, method)
+	name := find.Argument(c.Context(), f, r)
+	if err := followReset(c.Context(), a, f, r.ServerUUID, name, plan, method); err != nil {
+		return err
+	}
+	fmt.Fprintf(a.Stderr, "no data is lost until you approve its setup: muster machine approve %s %s --wait\n", name, approveFlags)
+	return nil
+}
+
+// reinstallFlags returns the flags of "machine approve" that install the same kind of system as an earlier
+// setup, which may be nil.
+func reinstallFlags(earlier *api.SetupPlan) string {
+	if earlier == nil || earlier.Install == nil {
+		return "--rebuild"
+	}
+	return "--image " + display.ShellQuote(earlier.Image.Name)
 }
 
 // resetChange returns the Change that describes a factory reset. method is how the machine will be
@@ -120,15 +135,14 @@ func printResetFates(w io.Writer, r api.Registration, plan api.ResetPlan) {
 	}
 }
 
-// followReset prints the next steps after a factory reset. If the machine is being restarted through its
+// followReset prints how a machine that was reset restarts. If the machine is being restarted through its
 // BMC, it first waits for that restart. The argument method is the restart that was requested, or
 // empty for none, while plan.Restart is the kind of restart that is possible.
-func followReset(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, r api.Registration, plan api.ResetPlan, method api.RestartMethod) error {
-	name := find.Argument(ctx, f, r)
+func followReset(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, uuid, name string, plan api.ResetPlan, method api.RestartMethod) error {
 	var next string
 	switch {
 	case method == api.RestartByBMC:
-		if err := powercmd.AwaitLatestAction(ctx, a, f, r.ServerUUID); err != nil {
+		if err := powercmd.AwaitLatestAction(ctx, a, f, uuid); err != nil {
 			return cmdutil.WithHint(fmt.Errorf("machine %s was reset, but its restart %w", name, err), "muster machine power cycle "+name)
 		}
 		next = "its BMC has restarted it"
@@ -142,6 +156,5 @@ func followReset(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, r api.Reg
 		next = plan.NoRestart
 	}
 	fmt.Fprintln(a.Stderr, display.Clean(next))
-	fmt.Fprintf(a.Stderr, "no data is lost until you approve its setup: muster machine approve %s --rebuild --wait\n", name)
 	return nil
 }

@@ -326,6 +326,20 @@ func describePowerAction(r api.PowerRequest, machines []api.MachinePower) string
 	return "power " + string(r.Action) + " " + subject
 }
 
+// describeInterruptedSteps returns the warning for a forced power cut of machines, or "" if none runs a step.
+func describeInterruptedSteps(machines []api.MachinePower) string {
+	var names []string
+	for _, m := range machines {
+		if m.RunsStep {
+			names = append(names, display.Clean(m.Name))
+		}
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	return "a step is running on " + api.ListSome(names) + "; if it is writing firmware, a power cut can leave the hardware unusable"
+}
+
 // requestPower confirms and requests a power action, waits until it has ended on all the machines, and
 // prints the result for each.
 func requestPower(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []api.MachinePower, r api.PowerRequest) (err error) {
@@ -333,6 +347,9 @@ func requestPower(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []
 		r.Machines = append(r.Machines, m.ID)
 	}
 	change := cmdutil.Change{Action: describePowerAction(r, machines), Forced: r.Force && r.Action.CutsPower()}
+	if change.Forced {
+		change.Warning = describeInterruptedSteps(machines)
+	}
 	requested, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.RequestedPower, error) {
 		r.Confirm = change.Agreed.Modules
 		return f.RequestPower(ctx, r)

@@ -106,6 +106,9 @@ func checkReplaceable(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 	if reason := pool.ReplacementBlocker(d.Disk.Identity()); reason != "" {
 		return refused(reason)
 	}
+	if pool.IsLastOfMirror(d.Disk.Identity()) {
+		return refused("it is the only disk that its mirror still uses; first replace the disk that the mirror lacks, which muster status names")
+	}
 	return nil
 }
 

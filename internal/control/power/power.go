@@ -101,7 +101,9 @@ func findMachinePower(from db.Querier, now time.Time, id string) (api.MachinePow
 	}
 	out := api.MachinePower{ID: p.id, Name: p.name, Ownership: p.ownership, State: api.PowerUnknown}
 	if p.bmc != nil {
-		return p.bmc.Power(now), nil
+		out = p.bmc.Power(now)
+		out.RunsStep, err = p.runsStep(from)
+		return out, err
 	}
 	if out.Account, err = p.describeAccount(from); err != nil {
 		return out, err
@@ -116,6 +118,14 @@ func findMachinePower(from db.Querier, now time.Time, id string) (api.MachinePow
 		}
 	}
 	return out, err
+}
+
+func (p powerTarget) runsStep(from db.Querier) (bool, error) {
+	if p.registered == nil {
+		return false, nil
+	}
+	step, err := store.FindStepWork(from, p.registered)
+	return step != nil, err
 }
 
 // findReportedBMC returns the BMC address in a machine's newest inventory, if it is well-formed.

@@ -44,6 +44,9 @@ func addBMCPlan(p *api.SetupPlan, in SetupInputs, q api.SetupRequest) {
 		return // an older agent refuses a plan with a field that it does not know
 	}
 	switch obstacle := in.BMC.storedObstacle(); {
+	case q.NoBMCAccount && in.BMC.confirmed != nil:
+		p.BMC = &api.BMCPlan{Reason: "a new one was declined, and muster keeps the login that it has"}
+		return
 	case q.NoBMCAccount:
 		p.BMC = &api.BMCPlan{Reason: "it was declined"}
 		return

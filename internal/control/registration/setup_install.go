@@ -197,11 +197,16 @@ func installNetwork(text string, in SetupInputs) (*resource.NetworkFile, error) 
 	return n, nil
 }
 
+// bootVLAN returns the tag of the network that the machine boots from, or 0 if it has none.
+func (in SetupInputs) bootVLAN() int {
+	return boot.NewMachine(in.BootRecord).VLAN(boot.NewPolicy(&in.Policy))
+}
+
 // defaultNetwork returns the configuration with which the machine stays on the network that it has booted from.
 func defaultNetwork(in SetupInputs) *resource.Network {
 	const id = "boot0"
 	nic := resource.Ethernet{Match: &resource.NICMatch{MACAddress: in.MAC}}
-	tag := boot.NewMachine(in.BootRecord).VLAN(boot.NewPolicy(&in.Policy))
+	tag := in.bootVLAN()
 	if tag == 0 {
 		nic.LinkSettings = bootNICSettings(in)
 		return &resource.Network{Ethernets: map[string]resource.Ethernet{id: nic}}

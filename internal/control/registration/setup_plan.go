@@ -49,6 +49,11 @@ func (s *Service) prepareSetup(ctx context.Context, uuid string, q api.SetupRequ
 	if q, err = s.withNameAndLabels(ctx, &p.SetupInputs, q); err != nil {
 		return p, err
 	}
+	if tag := p.bootVLAN(); tag != 0 && p.SecureBoot == api.SecureBootOn {
+		// This is no refusal, because the firmware may trust an iPXE that the operator has signed.
+		p.Warnings = append(p.Warnings, fmt.Sprintf("Secure Boot is on, but on VLAN %d the machine must boot through iPXE, which is not signed; "+
+			"turn Secure Boot off first, or its network boots will fail", tag))
+	}
 	if q.Image != "" {
 		p.plan, p.addresses, err = s.planInstall(ctx, p.SetupInputs, q)
 		return p, err

@@ -51,6 +51,9 @@ func Realize(serverUUID, serial string, disks []api.Disk, q api.SetupRequest, re
 	}
 	p.Unused = sortUnused(unused)
 	p.Warnings = planWarnings(p, candidates)
+	if slices.ContainsFunc(candidates, HoldsSeed) {
+		p.Warnings = append(p.Warnings, "the machine holds a cloud image, which this plan replaces with a pool; to install a cloud image again, add --image")
+	}
 	p.DataWarnings = len(dataWarnings(p))
 	return p, nil
 }

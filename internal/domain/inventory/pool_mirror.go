@@ -66,6 +66,16 @@ func (p *Pool) hasDivergedDisk() bool {
 	return slices.ContainsFunc(p.Dropped, func(d DroppedDisk) bool { return d.Reason == DropDiverged })
 }
 
+// IsLastOfMirror reports whether the disk is the only member of an MD mirror. The kernel would put its
+// replacement into the empty slot, so replacing it would leave the mirror degraded. p may be nil.
+func (p *Pool) IsLastOfMirror(identity string) bool {
+	if p == nil || p.Kind != MDMirror {
+		return false
+	}
+	g, member := p.Find(identity)
+	return member != nil && member.State == MemberOnline && !member.Incoming && g.firstMissing() != nil
+}
+
 // FitBlocker returns the reason why the size or the sectors of the disk d keep it from replacing old, or "".
 // p may be nil. A mirror of unequal disks uses only a part of the larger, so a smaller disk can replace that one.
 func (p *Pool) FitBlocker(old, d api.Disk) string {
@@ -75,7 +85,7 @@ func (p *Pool) FitBlocker(old, d api.Disk) string {
 		minSize, sectorSize = p.MinDiskSize, p.SectorSize
 	}
 	if needed := cmp.Or(minSize, old.Size); d.Size < needed {
-		return fmt.Sprintf("it is too small: it has %d bytes and needs %d", d.Size, needed)
+		return fmt.Sprintf("it is too small: it has %d MB and needs %d MB", d.Size/1e6, (needed+1e6-1)/1e6)
 	}
 	if has := cmp.Or(d.SectorSize, 512); sectorSize != 0 && has != sectorSize {
 		return fmt.Sprintf("it has %d-byte sectors, but the mirror needs %d-byte sectors", has, sectorSize)

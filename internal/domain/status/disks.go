@@ -44,6 +44,8 @@ func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name str
 			advice, replace := r.advise(d)
 			message += "; the errors are on " + diskSubject(d.Disk, d.ID, "").text + inSlot(d.Slot) + advice
 			command = replace
+		} else if s.Pool != nil && len(s.Pool.Dropped) > 0 {
+			message += "; pull or erase that disk, so that the machine cannot boot from it"
 		}
 		l.add(api.AttentionPoolUnhealthy, node, message, command)
 	}

@@ -41,6 +41,16 @@ func TestTaggedVLANHowTo(t *testing.T) {
 	f.Succeed("module add " + f.WriteFile("network.yaml", page.Blocks("yaml")[0]) + " --wait --timeout 5m")
 }
 
+func TestPlanWarnsOfSecureBootOnAVLAN(t *testing.T) {
+	t.Parallel()
+	f := clitest.Start(t, 2, func(c *dev.Config) { c.SecureBoot = true })
+	const preview = "machine approve SIM00002 --dry-run"
+	f.Eventually(preview, "dry run")
+
+	f.Type(clitest.ConsoleSteps(clitest.ReadPage(t, "how-to/boot-on-a-tagged-vlan.md"))[0]) // names the tag
+	f.Succeed(preview, "Secure Boot is on, but on VLAN 100")
+}
+
 func TestBadVLANTagIsRefused(t *testing.T) {
 	t.Parallel()
 	f := clitest.Start(t, 0)

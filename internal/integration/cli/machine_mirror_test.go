@@ -30,9 +30,10 @@ func TestInstallOnAMirrorHowTo(t *testing.T) {
 	}
 
 	// The guide's rules for a reinstallation.
-	f.Succeed("machine factory-reset web1 --restart --yes --serial SIM00001")
+	f.Succeed("machine factory-reset web1 --restart --yes --serial SIM00001", "approve SIM00001 --image simulated-cloud --wait")
 	const approve = "machine approve SIM00001 --image simulated-cloud --dry-run"
 	f.Eventually(approve, `(?s)grown to fill a mirror.*md muster-root`)
+	f.Succeed("machine approve SIM00001 --dry-run", "the machine holds a cloud image")
 	f.Expect(cmdutil.ExitConflict, "", approve+" --disks sda", "a member of its mirror", "--clear SIM00001-2")
 	f.Succeed(approve+" --disks sda --clear sdb", `cleared +/dev/sdb`)
 }

@@ -165,6 +165,7 @@ func TestStepKeepsItsPowerUnlessForced(t *testing.T) {
 	f.Succeed("machine step cancel SIM00001 --force", "interrupted")
 	f.EventuallyExits(cmdutil.ExitConflict, cycle+" --dry-run", "still running")
 
+	f.Succeed(cycle+" --now --dry-run", "a step is running on SIM00001")
 	f.Succeed(cycle + " --now")
 	f.Eventually("machine approve SIM00001 --dry-run", "dry run")
 	flash.wantRuns(t, 0)

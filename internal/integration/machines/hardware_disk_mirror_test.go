@@ -97,6 +97,18 @@ func TestDivergedDiskIsNotOverwritten(t *testing.T) {
 	})
 }
 
+func TestLastDiskOfAMirrorIsNotReplacedFirst(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		f := newMirrorFixture(t, s, inventory.DropFailed)
+		f.ReportDisks(0, DiskInSlot("sdf", "F1"))
+		_, err := s.At(f.Now, Ada).ReplaceDisk(t.Context(), f.kept.ID, api.ReplaceDiskRequest{By: "F1"})
+		if want := "first replace the disk that the mirror lacks"; !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("ReplaceDisk of the working disk returned %v, want a refusal with %q", err, want)
+		}
+		f.wantNewMembers()
+	})
+}
+
 func TestReplacementMustFitTheMirror(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		f := newMirrorFixture(t, s, inventory.DropFailed)
