@@ -58,7 +58,7 @@ var secondReaders = map[string]string{
 // formatMarkers lists the constants that read like sentences, but are fixed parts of a file or a protocol.
 var formatMarkers = []string{
 	"checkpoint.origin", "dev.placeholder", "erasure.format", "initrd.generatedHeader", "network.resolversEnd",
-	"setup.BurnInScript", "setup.Script", "setup.SurveyScript",
+	"setup.TaskScript", "setup.Script", "setup.SurveyScript",
 }
 
 // testSupport lists the directories whose code checks messages on behalf of tests.

@@ -92,7 +92,7 @@ type BooterKeys struct {
 }
 
 // BooterService is the API that booters call. A booter has two API keys: one with scope ur_enroll
-// for Announce, Survey, ReportBurnIn and SessionChanged, and one with scope booter for everything
+// for Announce, Survey, ReportTask and SessionChanged, and one with scope booter for everything
 // else. The key identifies the calling booter. A request may therefore leave out the booter's name;
 // it is refused if it names a different booter.
 type BooterService interface {
@@ -117,8 +117,8 @@ type BooterService interface {
 	Announce(ctx context.Context, a Announcement) (Announced, error)
 	// Survey reports the result of a read-only inspection of a machine's disks.
 	Survey(ctx context.Context, serverUUID string, s Survey) error
-	// ReportBurnIn submits the progress or the result of a burn-in. A late or duplicate report is not an error.
-	ReportBurnIn(ctx context.Context, serverUUID string, r BusBurnInReport) error
+	// ReportTask submits the progress or the result of a BusTask. A late or duplicate report is not an error.
+	ReportTask(ctx context.Context, serverUUID string, r BusTaskReport) error
 	// SessionChanged reports that a new machine's AMQP connection to the booter has ended, or that
 	// another connection took, or tried to take, the name of the machine's AMQP queue.
 	SessionChanged(ctx context.Context, serverUUID string, c SessionChange) error
@@ -198,7 +198,7 @@ var (
 		ID: "survey", Summary: "Report a machine's disks",
 		Lenient: true, Limits: Limits{Body: DefaultBodyLimit, Values: hardwareValues, Stores: storesUnapproved},
 	}
-	OpReportBurnIn = &Operation{
+	OpReportTask = &Operation{
 		Route: "POST /v1/booter/registrations/{uuid}/burn-in", Actions: []Action{ActAnnounce},
 		ID: "report-burn-in", Summary: "Report the progress or the result of a machine's burn-in or step",
 		Lenient: true, Limits: Limits{Body: DefaultBodyLimit, Values: hardwareValues, Stores: storesUnapproved},
@@ -252,9 +252,9 @@ type BooterFeed struct {
 	Records  []BootRecord `json:"records"`
 	Policy   *BootPolicy  `json:"policy,omitempty"`
 	Installs []Install    `json:"installs"`
-	// BurnIns is the complete list of the pending and running burn-ins (hardware stress tests) of
-	// new machines that are connected to a booter and await setup.
-	BurnIns []BusBurnIn `json:"burn_ins,omitempty"`
+	// Tasks is the complete list of the unfinished burn-ins (hardware stress tests) and steps of new machines
+	// that are connected to a booter and await setup. Its JSON name is that of version 0.1.0.
+	Tasks []BusTask `json:"burn_ins,omitempty"`
 	// Prefetch is the complete list of images that unfinished rollouts will assign to machines. A
 	// rollout waits until the booters have downloaded its image.
 	Prefetch []ImageRef `json:"prefetch,omitempty"`

@@ -182,9 +182,9 @@ type BurnInReport struct {
 	Problem   string        `json:"problem,omitempty"` // why the tests did not start
 }
 
-// A BusBurnIn is an unfinished burn-in, or run of a step, of a machine that awaits setup. The booter relays
+// A BusTask is an unfinished burn-in, or run of a step, of a machine that awaits setup. The booter relays
 // it over the machine's connection to it (the boot bus). Session identifies that connection.
-type BusBurnIn struct {
+type BusTask struct {
 	BurnInOrder
 	Session string `json:"session"`
 	// Step is set if the order is for an operator's step. ID is then that of the run, and Seconds is 0.
@@ -192,19 +192,19 @@ type BusBurnIn struct {
 }
 
 // IsStep reports whether the order is for an operator's step instead of a burn-in.
-func (b BusBurnIn) IsStep() bool { return b.Step.State != "" }
+func (b BusTask) IsStep() bool { return b.Step.State != "" }
 
 // ReportInterval returns how often the machine reports its progress.
-func (b BusBurnIn) ReportInterval() time.Duration {
+func (b BusTask) ReportInterval() time.Duration {
 	if b.IsStep() {
 		return StepReportInterval
 	}
 	return b.BurnInOrder.ReportInterval()
 }
 
-// A BusBurnInReport is a burn-in report that a booter has fetched from a machine that awaits setup.
+// A BusTaskReport is a report on a BusTask that a booter has fetched from a machine that awaits setup.
 // Session identifies the machine's connection to the booter.
-type BusBurnInReport struct {
+type BusTaskReport struct {
 	Session string       `json:"session"`
 	Report  BurnInReport `json:"report"`
 	Step    *StepReport  `json:"step,omitempty"` // takes the place of Report if the order is for a step

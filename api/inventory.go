@@ -195,6 +195,17 @@ type PCIDevice struct {
 	Link    PCIeLink `json:"link,omitzero"`    // as negotiated; zero while the device is suspended
 	// MaxLink is the widest and fastest link that both the device and its slot support.
 	MaxLink PCIeLink `json:"max_link,omitzero"`
+	// Subsystem is the subvendor and subdevice, such as 1028:200b, which tell apart the cards that share a chip.
+	// It is empty if it is not known.
+	Subsystem string `json:"subsystem,omitempty"`
+}
+
+// FullID returns vendor:device:subvendor:subdevice, or only Part if the subsystem is not known.
+func (d PCIDevice) FullID() string {
+	if d.Subsystem == "" {
+		return d.Part
+	}
+	return d.Part + ":" + d.Subsystem
 }
 
 // PCIKind is what a PCI device is for.

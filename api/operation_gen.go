@@ -36,7 +36,7 @@ func Operations() []*Operation {
 		OpBlob,
 		OpAnnounce,
 		OpSurvey,
-		OpReportBurnIn,
+		OpReportTask,
 		OpSessionChanged,
 		OpTakeBundle,
 		OpPermitSetup,

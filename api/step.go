@@ -29,7 +29,7 @@ var (
 	}
 	OpStartStep = &Operation{
 		Route: "POST /v1/steps/{uuid}", Actions: []Action{ActSetupApprove}, DryRun: true,
-		ID: "start-step", Summary: "Run a step, or only the steps' checks, on a machine that awaits setup",
+		ID: "start-step", Summary: "Run a step on a machine that awaits setup",
 	}
 	OpCancelStep = &Operation{
 		Route: "POST /v1/steps/{uuid}/cancel", Actions: []Action{ActSetupApprove}, DryRun: true,
@@ -69,8 +69,8 @@ type Step struct {
 	// TimeoutSeconds is how long a run may take, with its reboot, before it is reported as overdue.
 	TimeoutSeconds int  `json:"timeout_seconds"`
 	Reboot         bool `json:"reboot,omitempty"` // the change takes effect only after a reboot
-	// Status is what the machine knows about the step since it has booted. It is empty in an image.
-	Status StepStatus `json:"status,omitempty"`
+	// Applies is set if Hardware matches the machine. Only MachineSteps sets it.
+	Applies bool `json:"applies,omitempty"`
 }
 
 // Timeout returns TimeoutSeconds as a duration.
@@ -81,23 +81,10 @@ func (s Step) Timeout() time.Duration { return time.Duration(s.TimeoutSeconds) *
 type StepHardware struct {
 	Vendor  string `json:"vendor,omitempty"`
 	Product string `json:"product,omitempty"`
-	PCI     string `json:"pci,omitempty"`  // the PCIDevice.Part of any device, such as 1000:005d
-	Disk    string `json:"disk,omitempty"` // the model of any disk
+	// PCI is the vendor:device of any device, such as 1000:005d, or its vendor:device:subvendor:subdevice.
+	PCI  string `json:"pci,omitempty"`
+	Disk string `json:"disk,omitempty"` // the model of any disk
 }
-
-// A StepStatus says whether a machine needs a step.
-type StepStatus string
-
-const (
-	StepOtherHardware StepStatus = "other_hardware" // the step does not apply to the machine
-	StepUnchecked     StepStatus = "unchecked"      // it applies, and its check has not run in this boot
-	StepIsNeeded      StepStatus = "needed"
-	StepIsDone        StepStatus = "done"
-	StepCheckFailed   StepStatus = "check_failed" // its check gave no answer
-)
-
-// StepStatuses lists every status.
-var StepStatuses = []StepStatus{StepOtherHardware, StepUnchecked, StepIsNeeded, StepIsDone, StepCheckFailed}
 
 // MachineSteps is what an operator reviews before starting a step. Steps and Disks come from the machine,
 // and are untrusted.
@@ -115,9 +102,7 @@ type MachineSteps struct {
 
 // A StepRequest starts a run.
 type StepRequest struct {
-	// Step is the name of the step. If it is empty, the machine runs only the checks of the steps that
-	// apply to it, and the other fields are ignored.
-	Step   string `json:"step,omitempty" maxLength:"64"`
+	Step   string `json:"step" maxLength:"64"`             // the name of the step
 	Digest string `json:"digest,omitempty" maxLength:"80"` // the MachineSteps.Digest that the operator reviewed
 	// Confirm is the machine's serial number, or its UUID if it has none. It is required if a disk holds data.
 	Confirm string `json:"confirm,omitempty"`
@@ -133,13 +118,13 @@ type CancelStepRequest struct {
 type StepRunState string
 
 const (
-	RunPending     StepRunState = "pending" // the machine has not been permitted to run the step's program
+	RunPending     StepRunState = "pending" // the machine has not been permitted to run the step's programs
 	RunRunning     StepRunState = "running"
 	RunRebooting   StepRunState = "rebooting"
 	RunSucceeded   StepRunState = "succeeded"
 	RunFailed      StepRunState = "failed"
 	RunInterrupted StepRunState = "interrupted" // the outcome is unknown
-	RunCanceled    StepRunState = "canceled"    // the step's program never ran
+	RunCanceled    StepRunState = "canceled"    // nothing of the step ran
 )
 
 // IsOpen reports whether the run has not ended.
@@ -147,15 +132,14 @@ func (s StepRunState) IsOpen() bool { return s == RunPending || s == RunRunning 
 
 // A StepRun is one run of a step on a machine. Detail and Output come from the machine, and are untrusted.
 type StepRun struct {
-	ID         string `json:"run_id"`
-	ServerUUID string `json:"server_uuid"`
-	// Step is the step as the machine offered it. Its Name is empty if only the checks run.
-	Step        Step         `json:"step"`
+	ID          string       `json:"run_id"`
+	ServerUUID  string       `json:"server_uuid"`
+	Step        Step         `json:"step"` // as the machine offered it
 	State       StepRunState `json:"state"`
 	Detail      string       `json:"detail,omitempty"` // why the run ended as it did
 	RequestedBy string       `json:"requested_by"`
 	RequestedAt time.Time    `json:"requested_at"`
-	// BeganAt is when the machine was permitted to run the step's program. It is nil if it never was.
+	// BeganAt is when the machine was permitted to run the step's programs. It is nil if it never was.
 	BeganAt    *time.Time `json:"began_at,omitempty"`
 	ReportedAt *time.Time `json:"reported_at,omitempty"` // of the machine's last report
 	EndedAt    *time.Time `json:"ended_at,omitempty"`
@@ -163,25 +147,25 @@ type StepRun struct {
 	Output     []string   `json:"output,omitempty"`  // lines; set only by StepLogs
 }
 
-// A StepOrder tells a machine that awaits setup how far it may go with a run. It travels in a BusBurnIn,
+// A StepOrder tells a machine that awaits setup how far it may go with a run. It travels in a BusTask,
 // whose ID is that of the run.
 type StepOrder struct {
-	Name  string       `json:"name,omitempty"` // empty to run only the checks
-	State StepRunState `json:"state"`          // pending, running or rebooting
-	// Boot is the public key that the machine announced when the run was requested. In any other boot the
-	// machine runs only the checks, so an order can never repeat a step or a reboot.
-	Boot string `json:"boot"`
+	Name  string       `json:"name"`
+	State StepRunState `json:"state"` // pending, running or rebooting
+	// BootKey is the public key that the machine announced when the run was requested. In any other boot the
+	// machine runs at most the step's check, so an order can never repeat a step or a reboot.
+	BootKey string `json:"boot_key"`
 }
 
 // A StepPhase says how far a machine has come with a StepOrder.
 type StepPhase string
 
 const (
-	StepWorking     StepPhase = "working"
-	StepAwaitsRun   StepPhase = "awaits_run"    // the step is needed, and the machine asks to run its program
-	StepAwaitsBoot  StepPhase = "awaits_reboot" // the program has succeeded, and the machine asks to reboot
-	StepFinished    StepPhase = "finished"      // without a Problem, the step's check says that it is done
-	StepNotAnswered StepPhase = "not_answered"  // set by the booter if the machine's reply was no report
+	StepWorking      StepPhase = "working"
+	StepAwaitsPermit StepPhase = "awaits_permit" // the machine has run nothing yet, and asks to begin
+	StepNeedsReboot  StepPhase = "needs_reboot"  // the program has succeeded, and the machine asks to reboot
+	StepFinished     StepPhase = "finished"      // without a Problem, the step's check says that it is done
+	StepNotAnswered  StepPhase = "not_answered"  // set by the booter if the machine's reply was no report
 )
 
 // A StepReport is a machine's complete account of a run so far.
@@ -190,7 +174,8 @@ type StepReport struct {
 	Phase StepPhase `json:"phase"`
 	// Restarted is set if the agent that reports is not the one that the order was given to.
 	Restarted bool     `json:"restarted,omitempty"`
-	Disks     []Disk   `json:"disks,omitempty"` // with StepAwaitsRun, the disks and their contents as they are now
+	Disks     []Disk   `json:"disks,omitempty"`    // with StepAwaitsPermit, the disks and their contents as they are now
+	WasDone   bool     `json:"was_done,omitempty"` // the first check said that the step is done, so it did not run
 	Output    []string `json:"output,omitempty"`
 	Problem   string   `json:"problem,omitempty"`
 }

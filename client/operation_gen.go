@@ -190,9 +190,9 @@ func (c *Client) Survey(ctx context.Context, serverUUID string, s api.Survey) er
 	return c.do(ctx, k)
 }
 
-// ReportBurnIn implements [api.BooterService].
-func (c *Client) ReportBurnIn(ctx context.Context, serverUUID string, r api.BusBurnInReport) error {
-	k := newCall(api.OpReportBurnIn).withPath("uuid", serverUUID).withBody(r)
+// ReportTask implements [api.BooterService].
+func (c *Client) ReportTask(ctx context.Context, serverUUID string, r api.BusTaskReport) error {
+	k := newCall(api.OpReportTask).withPath("uuid", serverUUID).withBody(r)
 	return c.do(ctx, k)
 }
 

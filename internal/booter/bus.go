@@ -112,7 +112,7 @@ func (b *Bus) Serve(ctx context.Context, l net.Listener) error {
 	defer stop()
 	b.work.Go(func() { b.reportChanges(ctx) })
 	b.work.Go(func() { b.enforceReservations(ctx) })
-	b.work.Go(func() { b.followBurnIns(ctx) })
+	b.work.Go(func() { b.followTasks(ctx) })
 	defer b.work.Wait()
 	delay := 5 * time.Millisecond
 	for {

@@ -55,8 +55,8 @@ func (q queuedControl) Survey(ctx context.Context, uuid string, s api.Survey) er
 	return q.withSlot(ctx, func() error { return q.BooterService.Survey(ctx, uuid, s) })
 }
 
-func (q queuedControl) ReportBurnIn(ctx context.Context, uuid string, r api.BusBurnInReport) error {
-	return q.withSlot(ctx, func() error { return q.BooterService.ReportBurnIn(ctx, uuid, r) })
+func (q queuedControl) ReportTask(ctx context.Context, uuid string, r api.BusTaskReport) error {
+	return q.withSlot(ctx, func() error { return q.BooterService.ReportTask(ctx, uuid, r) })
 }
 
 func (q queuedControl) TakeBundle(ctx context.Context, uuid string, r api.TakeRequest) (got api.TakenBundle, err error) {

@@ -28,11 +28,11 @@ type Directory struct {
 	reservations map[netip.Addr]dhcp.MAC // the machines by reserved address
 	policy       *boot.Policy
 	installs     []api.Install
-	installIndex map[string]int           // positions in installs, by machine UUID
-	burnIns      map[string]api.BusBurnIn // by ID of the machine's connection; the map is replaced, never modified
-	prefetch     []api.ImageRef           // images that rollouts will need
-	live         bool                     // the change feed has responded since this process started
-	changed      chan struct{}            // closed at the next change
+	installIndex map[string]int         // positions in installs, by machine UUID
+	tasks        map[string]api.BusTask // by ID of the machine's connection; the map is replaced, never modified
+	prefetch     []api.ImageRef         // images that rollouts will need
+	live         bool                   // the change feed has responded since this process started
+	changed      chan struct{}          // closed at the next change
 
 	// In proxy mode, the site's DHCP server assigns addresses. The leases that the booter has
 	// observed then replace the addresses in the boot records.
@@ -131,12 +131,12 @@ func (d *Directory) install(uuid string) *api.Install {
 	return nil
 }
 
-// openBurnIns returns the orders to run a hardware test (burn-in) or a step on new machines. The key is the
+// openTasks returns the orders to run a hardware test (burn-in) or a step on new machines. The key is the
 // ID of the machine's connection to the booter.
-func (d *Directory) openBurnIns() map[string]api.BusBurnIn {
+func (d *Directory) openTasks() map[string]api.BusTask {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
-	return d.burnIns
+	return d.tasks
 }
 
 // Changed returns a channel that is closed at the next change. Call it before reading the
@@ -225,14 +225,14 @@ func (d *Directory) quirkLoaders() []string {
 func (d *Directory) Apply(afterSeq int64, f api.BooterFeed) (invalid []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	burnIns := make(map[string]api.BusBurnIn, len(f.BurnIns))
-	for _, b := range f.BurnIns {
-		burnIns[b.Session] = b
+	tasks := make(map[string]api.BusTask, len(f.Tasks))
+	for _, b := range f.Tasks {
+		tasks[b.Session] = b
 	}
-	// Records and the policy are sent only when they change. Installs, Prefetch and BurnIns are in
+	// Records and the policy are sent only when they change. Installs, Prefetch and Tasks are in
 	// every response, so they must be compared with their previous values.
 	hasUpdates := afterSeq == 0 || len(f.Records) > 0 || f.Policy != nil
-	sameLists := slices.Equal(d.installs, f.Installs) && slices.Equal(d.prefetch, f.Prefetch) && maps.Equal(d.burnIns, burnIns)
+	sameLists := slices.Equal(d.installs, f.Installs) && slices.Equal(d.prefetch, f.Prefetch) && maps.Equal(d.tasks, tasks)
 	changed := hasUpdates || !sameLists || !d.live
 
 	if afterSeq == 0 {
@@ -249,7 +249,7 @@ func (d *Directory) Apply(afterSeq int64, f api.BooterFeed) (invalid []string) {
 	}
 	d.seq = f.Seq
 	d.live = true
-	d.burnIns = burnIns
+	d.tasks = tasks
 	d.prefetch = slices.Clone(f.Prefetch)
 	d.installs = slices.Clone(f.Installs)
 	d.installIndex = make(map[string]int, len(d.installs))

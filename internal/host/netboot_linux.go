@@ -291,7 +291,7 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 	}
 	burnIn := burnjob.NewRunner(ctx, e.netbootBurnInTools(args), e.logLimited)
 	defer burnIn.Stop()
-	steps := e.newStepRunner(ctx, args, f, burnIn)
+	steps := e.newStepRunner(ctx, args, f.PublicKey, burnIn)
 
 	announced := false
 	var bus *busclient.Agent
@@ -313,12 +313,12 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 			}
 			f.Disks = machine.RelistDisks(f.Disks) // if the disks have changed, the control plane asks for a new scan of their contents
 			if isOutdated := steps.Describe(&f); isOutdated {
-				f.Revisions, f.BMC = machine.Revisions(f.Disks), nil
+				f.Revisions = machine.Revisions(f.Disks)
 			}
 			f.Revisions.NICs = neighbors.Annotate(f.Revisions.NICs)
 			machine.UpdateLinkSpeeds(f.Revisions.NICs)
 			if !f.StepIsRunning { // a step may be flashing the BMC through the same interface
-				f.BMC = machine.BMC.Update(ctx, f.BMC)
+				f.BMC = machine.BMC.Describe(neighbors.Changed)
 			}
 			return f.Sysinfo(), nil
 		},

@@ -12,7 +12,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api"
-	"muster.internal/internal/domain/inventory"
 	steprules "muster.internal/internal/domain/step"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/burnjob"
@@ -20,7 +19,7 @@ import (
 )
 
 // newStepRunner returns the runner of the operator's steps on a machine that awaits setup.
-func (e *env) newStepRunner(ctx context.Context, args agent.Args, f inventory.Facts, burnIn *burnjob.Runner) *stepjob.Runner {
+func (e *env) newStepRunner(ctx context.Context, args agent.Args, bootKey string, burnIn *burnjob.Runner) *stepjob.Runner {
 	m := e.linuxMachine()
 	programs := &stepjob.Programs{
 		Load:       func(ctx context.Context) (string, func(), error) { return loadSteps(ctx, args, m.Run) },
@@ -33,7 +32,7 @@ func (e *env) newStepRunner(ctx context.Context, args agent.Args, f inventory.Fa
 		e.logf("offering no steps: %v", err)
 	}
 	log := func(text string) { e.logf("%s", text) }
-	return stepjob.NewRunner(ctx, stepjob.Config{Machine: programs, Steps: steps, Facts: f, BurnIn: burnIn, Log: log})
+	return stepjob.NewRunner(ctx, stepjob.Config{Machine: programs, Steps: steps, BootKey: bootKey, BurnIn: burnIn, Log: log})
 }
 
 // readSteps returns the steps of the running image. It returns none unless the machine was booted to enroll:

@@ -64,6 +64,7 @@ func TestReadStepsRefuses(t *testing.T) {
 		"rebot":                {stepFile: validStepFile + "rebot: true\n"},
 		"names no hardware":    {stepFile: "timeout: 10m\n"},
 		"not a valid pattern":  {stepFile: "hardware: {vendor: \"[a\"}\ntimeout: 10m\n"},
+		"subvendor:subdevice":  {stepFile: "hardware: {pci: \"1000:00e6:1028\"}\ntimeout: 10m\n"},
 		"timeout":              {stepFile: "hardware: {vendor: a}\n"},
 		"Windows line endings": {"run": "#!/bin/sh\r\n"},
 		"#!/bin/sh":            {"check": "exit 1\n"},

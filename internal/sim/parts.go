@@ -30,7 +30,7 @@ type Parts struct {
 func (m *Machine) Equip(gpus int) {
 	gen4 := func(width int64) api.PCIeLink { return api.PCIeLink{Width: width, SpeedMTs: 16000} }
 	p := &Parts{BIOSVersion: "2.8.1", BMCFirmware: "7.10", DiskFirmware: "F310", PCI: []api.PCIDevice{
-		{Kind: api.PCIStorage, Address: "0000:18:00.0", Part: "1000:00e6", Driver: "mpt3sas", Link: gen4(8),
+		{Kind: api.PCIStorage, Address: "0000:18:00.0", Part: "1000:00e6", Subsystem: "1028:200b", Driver: "mpt3sas", Link: gen4(8),
 			MaxLink: gen4(8)},
 		{Kind: api.PCINetwork, Address: "0000:31:00.0", Part: "15b3:101f", Driver: "mlx5_core", Link: gen4(8),
 			MaxLink: gen4(8)},

@@ -9,12 +9,11 @@ import (
 
 // devOptions holds the flags of "muster dev".
 type devOptions struct {
-	Machines      int
-	API, Dir      string
-	Demo, Auto    bool
-	Speed         float64
-	SecureBoot    bool
-	HostInterface bool
+	Machines   int
+	API, Dir   string
+	Demo, Auto bool
+	Speed      float64
+	SecureBoot bool
 }
 
 // Dev returns the command "muster dev".
@@ -85,7 +84,6 @@ of musterd, such as backup or reset-password, give it --dir DIR/control.`,
 	f.BoolVar(&cfg.Demo, "demo", false, "start with racks of nodes, running modules and a problem to diagnose")
 	f.BoolVar(&cfg.Auto, "auto", false, "approve every setup automatically")
 	f.BoolVar(&cfg.SecureBoot, "secure-boot", false, "turn Secure Boot on in the UEFI machines, which have even numbers")
-	f.BoolVar(&cfg.HostInterface, "host-interface", false, "let machines reach their own BMCs, so that a setup creates muster's account there")
 	f.Float64Var(&cfg.Speed, "speed", 1, "speed up simulated firmware and slow machines by this factor")
 	f.BoolVarP(&verbose, "verbose", "v", false, "enable debug logging for the control plane and booter")
 	c.AddCommand(labCmd(a))

@@ -21,17 +21,16 @@ import (
 // runDev runs the simulated fleet of "muster dev" until it is interrupted.
 func runDev(a *cmdutil.App, c *cobra.Command, o devOptions, verbose bool) error {
 	cfg := dev.Config{
-		Machines:      o.Machines,
-		API:           o.API,
-		Dir:           a.Abs(o.Dir),
-		Demo:          o.Demo,
-		Auto:          o.Auto,
-		Speed:         o.Speed,
-		SecureBoot:    o.SecureBoot,
-		HostInterface: o.HostInterface,
-		Hardware:      dev.Hardware,
-		Linked:        true,
-		Steps:         dev.ExampleSteps(),
+		Machines:   o.Machines,
+		API:        o.API,
+		Dir:        a.Abs(o.Dir),
+		Demo:       o.Demo,
+		Auto:       o.Auto,
+		Speed:      o.Speed,
+		SecureBoot: o.SecureBoot,
+		Hardware:   dev.Hardware,
+		Linked:     true,
+		Steps:      dev.ExampleSteps(),
 		// Pending security updates would distract from the one problem that the demo's tutorial diagnoses.
 		SecurityUpdates: !o.Demo,
 	}

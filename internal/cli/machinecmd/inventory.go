@@ -143,7 +143,7 @@ func printInventory(a *cmdutil.App, w io.Writer, c api.Collection) {
 
 	rows = nil
 	for _, d := range h.PCI {
-		rows = append(rows, []any{d.Address, d.Kind, d.Part, d.Driver, display.PCIeLink(d.Link), display.PCIeLink(d.MaxLink)})
+		rows = append(rows, []any{d.Address, d.Kind, d.FullID(), d.Driver, display.PCIeLink(d.Link), display.PCIeLink(d.MaxLink)})
 	}
 	a.PrintSection(w, []string{"PCI DEVICE", "KIND", "PART", "DRIVER", "LINK", "BEST LINK"}, rows)
 

@@ -2,11 +2,9 @@ package machinecmd
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -26,7 +24,7 @@ and can destroy the data on any disk.
 
 muster never kills a step, and does not cut the power during one unless you force that.
 Read a step's output with "muster machine logs".`,
-		stepLs(a), stepCheck(a), stepRun(a), stepCancel(a))
+		stepLs(a), stepRun(a), stepCancel(a))
 }
 
 // findMachineSteps returns the steps of the named machines.
@@ -53,8 +51,6 @@ type listedStep struct {
 	LastRun *api.StepRun `json:"last_run,omitempty"`
 }
 
-var stepColumns = []string{"MACHINE", "STEP", "STATUS", "LAST RUN", "DESCRIPTION"}
-
 func listSteps(machines []api.MachineSteps) []listedStep {
 	rows := []listedStep{}
 	for _, m := range machines {
@@ -74,15 +70,15 @@ func stepRow(s listedStep) []any {
 	if s.LastRun != nil {
 		lastRun = step.Label(*s.LastRun)
 	}
-	return []any{s.Machine, s.Name, strings.ReplaceAll(string(s.Status), "_", " "), lastRun, s.Description}
+	return []any{s.Machine, s.Name, cmdutil.YesNo(s.Applies), lastRun, s.Description}
 }
 
 func stepLs(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "ls MACHINE...",
-		Short: "List the steps of machines, which apply, and which are done",
-		Long: `List the steps in the image that each machine has booted. This runs nothing, so a step that
-applies is unchecked until "muster machine step check" or a run has checked it in this boot.`,
+		Short: "List the steps of machines, and which apply",
+		Long: `List the steps in the image that each machine has booted, with the result of their last run.
+This runs nothing, not even a check.`,
 		Example: "  muster machine step ls 8CX2P53",
 		RunE: func(c *cobra.Command, args []string) error {
 			return cmdutil.List[listedStep]{
@@ -90,7 +86,7 @@ applies is unchecked until "muster machine step check" or a run has checked it i
 					machines, err := findMachineSteps(ctx, f, args)
 					return listSteps(machines), err
 				},
-				Columns: stepColumns,
+				Columns: []string{"MACHINE", "STEP", "APPLIES", "LAST RUN", "DESCRIPTION"},
 				Row:     stepRow,
 				Name:    func(s listedStep) string { return s.Name },
 				Empty:   "no steps found; a machine has them while it awaits setup in an image from muster image build --step",
@@ -99,48 +95,12 @@ applies is unchecked until "muster machine step check" or a run has checked it i
 	}
 }
 
-func stepCheck(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "check MACHINE...",
-		Short: "Find out which steps are done",
-		Long: `Run the check of each step that applies to the machines, and no other program. A check is root too,
-so it voids earlier plans as a run does. With --wait, list the steps afterwards; the exit code is 1 if a
-check gave no answer.`,
-		Example:     "  muster machine step check 8CX2P53 8DZ6J93 --wait",
-		Annotations: trait.Set(trait.Previewable | trait.Async),
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			machines, err := findMachineSteps(c.Context(), f, args)
-			if err != nil {
-				return err
-			}
-			change := cmdutil.Change{Action: "check the steps of " + api.Count(len(machines), "machine")}
-			runs, refused := cmdutil.Perform(a, c, &change, func(ctx context.Context) ([]api.StepRun, error) {
-				return startEach(ctx, machines, func(m api.MachineSteps) (api.StepRun, error) {
-					return f.StartStep(ctx, m.ServerUUID, api.StepRequest{})
-				})
-			})
-			if len(runs) == 0 {
-				return refused
-			}
-			if !a.Flags.Wait {
-				return errors.Join(printStepRuns(a, machines, runs), refused)
-			}
-			if err := awaitStepRuns(c.Context(), a, f, machines, runs); err != nil {
-				return errors.Join(err, refused)
-			}
-			rows := listSteps(machines)
-			err = a.PrintResult(rows, func(w io.Writer) { a.PrintTable(w, stepColumns, cmdutil.Rows(rows, stepRow)) })
-			return errors.Join(err, checkSucceeded(machines, runs), refused)
-		}),
-	}
-}
-
 func stepCancel(a *cmdutil.App) *cobra.Command {
 	var request api.CancelStepRequest
 	c := &cobra.Command{
 		Use:   "cancel MACHINE",
 		Short: "Cancel a step that has not begun, or stop waiting for one",
-		Long: `Cancel a step whose program has not begun. With --force, stop waiting for one that has, as for a
+		Long: `Cancel a step that has not begun. With --force, stop waiting for one that has, as for a
 machine that does not return from its reboot. That does not stop the program: while the machine
 reports that it is running, muster still refuses a setup, and a power cut without --now.`,
 		Example:     "  muster machine step cancel 8CX2P53",

@@ -98,12 +98,12 @@ func (o *stepStarter) run(c *cobra.Command, f cmdutil.Fleet, args []string) (err
 		return refused
 	}
 	if !o.Flags.Wait {
-		return errors.Join(printStepRuns(o.App, o.machines, runs), refused)
+		return errors.Join(o.printRuns(runs), refused)
 	}
-	if err := awaitStepRuns(ctx, o.App, f, o.machines, runs); err != nil {
+	if err := awaitStepRuns(ctx, o.App, f, runs); err != nil {
 		return errors.Join(err, refused)
 	}
-	return errors.Join(printStepRuns(o.App, o.machines, runs), checkSucceeded(o.machines, runs), refused)
+	return errors.Join(o.printRuns(runs), o.checkSucceeded(runs), refused)
 }
 
 // withData returns the machines whose disks hold data.
@@ -188,21 +188,21 @@ func (o *stepStarter) checkSerialFlag() error {
 	return requireSerials(missing)
 }
 
-func indexOfMachine(machines []api.MachineSteps, run api.StepRun) int {
-	return slices.IndexFunc(machines, func(m api.MachineSteps) bool { return m.ServerUUID == run.ServerUUID })
+func (o *stepStarter) machineOf(run api.StepRun) api.MachineSteps {
+	return o.machines[slices.IndexFunc(o.machines, func(m api.MachineSteps) bool { return m.ServerUUID == run.ServerUUID })]
 }
 
-func printStepRuns(a *cmdutil.App, machines []api.MachineSteps, runs []api.StepRun) error {
-	return a.PrintResult(runs, func(w io.Writer) {
-		a.PrintTable(w, []string{"MACHINE", "STATE", "DETAIL"}, cmdutil.Rows(runs, func(run api.StepRun) []any {
-			return []any{machines[indexOfMachine(machines, run)].Name, step.Label(run), step.Summary(run, a.Now())}
+func (o *stepStarter) printRuns(runs []api.StepRun) error {
+	return o.PrintResult(runs, func(w io.Writer) {
+		o.PrintTable(w, []string{"MACHINE", "STATE", "DETAIL"}, cmdutil.Rows(runs, func(run api.StepRun) []any {
+			return []any{o.machineOf(run).Name, step.Label(run), step.Summary(run, o.Now())}
 		}))
 	})
 }
 
 // awaitStepRuns waits until the runs have ended, and the machines on which they succeeded have been
-// surveyed again. It replaces the elements of machines and runs with their final state.
-func awaitStepRuns(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, machines []api.MachineSteps, runs []api.StepRun) error {
+// surveyed again. It replaces the elements of runs with their final state.
+func awaitStepRuns(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, runs []api.StepRun) error {
 	var conditions []cmdutil.Condition
 	for i, started := range runs {
 		conditions = append(conditions, func(ctx context.Context) (string, error) {
@@ -216,7 +216,7 @@ func awaitStepRuns(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, machine
 					display.Clean(m.Name), m.ServerUUID)
 			}
 			run := m.Runs[position]
-			machines[indexOfMachine(machines, run)], runs[i] = m, run
+			runs[i] = run
 			if run.State.IsOpen() {
 				cmdutil.NoteExit(ctx, work.StepExit(run))
 				return step.Title(run) + " on " + m.Name + ": " + step.Summary(run, a.Now()), nil
@@ -235,14 +235,14 @@ func awaitStepRuns(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, machine
 }
 
 // checkSucceeded returns an error unless all runs have succeeded.
-func checkSucceeded(machines []api.MachineSteps, runs []api.StepRun) error {
+func (o *stepStarter) checkSucceeded(runs []api.StepRun) error {
 	var names []string
 	hint := ""
 	for _, run := range slices.Backward(runs) {
 		if run.State == api.RunSucceeded {
 			continue
 		}
-		m := machines[indexOfMachine(machines, run)]
+		m := o.machineOf(run)
 		names = slices.Insert(names, 0, display.Clean(m.Name))
 		hint = "muster machine logs " + status.CommandArgument(m.Name, m.ServerUUID)
 	}

@@ -90,14 +90,16 @@ func rotatePasswords(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines
 		return err
 	}
 	all := make([]rotation, len(machines))
-	callBMCs(len(all), func(i int) {
-		m, err := f.RotateBMCPassword(ctx, machines[i].ID)
-		all[i] = rotation{ID: machines[i].ID, Name: machines[i].Name, Account: m.Account}
-		if err != nil {
+	var conditions []cmdutil.Condition
+	for i, m := range machines {
+		all[i] = rotation{ID: m.ID, Name: m.Name}
+		if _, err := f.RotateBMCPassword(ctx, m.ID); err != nil {
 			all[i].Error = err.Error()
+			continue
 		}
-	})
-	if err := awaitRotations(ctx, a, f, all); err != nil {
+		conditions = append(conditions, all[i].hasEnded(f))
+	}
+	if err := a.Await(ctx, cmdutil.WaitForAll(conditions)); err != nil {
 		return cmdutil.WithHint(fmt.Errorf("the rotation goes on, but its result is not known: %w", err), "muster machine power status")
 	}
 
@@ -121,38 +123,23 @@ func rotatePasswords(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines
 	return nil
 }
 
-// awaitRotations waits until each rotation has succeeded or has had a failure, and stores the results in all.
-func awaitRotations(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, all []rotation) error {
-	return a.Await(ctx, func(ctx context.Context) (string, error) {
-		var waiting []*rotation
-		var ids []string
-		for i := range all {
-			if r := &all[i]; r.isPending() {
-				waiting, ids = append(waiting, r), append(ids, r.ID)
-			}
-		}
-		machines, err := fetchPower(ctx, f, ids)
+// hasEnded returns the condition that r has succeeded or has had a failure. The condition stores the result in r.
+func (r *rotation) hasEnded(f cmdutil.Fleet) cmdutil.Condition {
+	return func(ctx context.Context) (string, error) {
+		m, err := f.MachinePower(ctx, r.ID)
 		if err != nil {
 			return "", err
 		}
-		var names []string
-		for i, r := range waiting {
-			r.Account = machines[i].Account
-			if r.Error, err = rotationFailure(ctx, f, machines[i]); err != nil {
-				return "", err
-			}
-			if r.isPending() {
-				names = append(names, r.Name)
-			}
+		r.Account = m.Account
+		if r.Error, err = rotationFailure(ctx, f, m); err != nil {
+			return "", err
 		}
-		if len(names) == 0 {
+		if r.Error != "" || !r.Account.IsChanging() {
 			return "", nil
 		}
-		return fmt.Sprintf("the new password of %s: %d of %d finished", api.ListSome(names), len(all)-len(names), len(all)), nil
-	})
+		return "the new password of " + r.Name, nil
+	}
 }
-
-func (r rotation) isPending() bool { return r.Error == "" && r.Account.State != api.BMCAccountReady }
 
 // rotationFailure returns why m's rotation has failed or cannot go on now, or "".
 func rotationFailure(ctx context.Context, f cmdutil.Fleet, m api.MachinePower) (string, error) {

@@ -33,8 +33,8 @@ func (op Operations) LinkBurnIn(ctx context.Context, r api.BurnInReport) error {
 	})
 }
 
-// ReportBurnIn saves a report that a booter relays from a machine that awaits setup, about its burn-in or its step.
-func (op Operations) ReportBurnIn(ctx context.Context, serverUUID string, r api.BusBurnInReport) error {
+// ReportTask saves a report that a booter relays from a machine that awaits setup, about its burn-in or its step.
+func (op Operations) ReportTask(ctx context.Context, serverUUID string, r api.BusTaskReport) error {
 	uuid, err := core.ParseMachineUUID(serverUUID)
 	if err != nil {
 		return err

@@ -95,7 +95,7 @@ func machineHardwareTab(r *request, p *page, m api.MachineDetail) error {
 				"",
 				mono(d.Address),
 				text(d.Kind),
-				mono(d.Part),
+				mono(d.FullID()),
 				text(d.Driver),
 				text(display.PCIeLink(d.Link)),
 				text(display.PCIeLink(d.MaxLink)),

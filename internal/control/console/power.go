@@ -51,7 +51,7 @@ func powerPage(r *request) (*page, error) {
 		},
 		"Machine", "Power", "Observed", "BMC", "Last action",
 	)
-	t.Bulk = []button{r.button("power-on"), r.button("power-off"), r.button("power-cycle"), r.button("bmc-rotate")}
+	t.Bulk = []button{r.button("power-on"), r.button("power-off"), r.button("power-cycle")}
 	for _, m := range machines.Items {
 		b := orZero(m.BMC)
 		t.add(
@@ -116,7 +116,7 @@ func addPowerCards(r *request, p *page, m api.MachineDetail) error {
 	controls := buttons("power-on", "power-off", "power-cycle", "power-next-boot", "power-identify")
 	p.add(
 		newCard("Power", state.withoutEmpty()).withButtons(controls...),
-		columns{newCard("BMC", bmc.withoutEmpty()).withButtons(buttons("bmc-confirm", "bmc-rotate", "bmc-rm")...), ownership},
+		columns{newCard("BMC", bmc.withoutEmpty()).withButtons(buttons("bmc-confirm", "bmc-rm")...), ownership},
 	)
 	return nil
 }
@@ -216,7 +216,6 @@ var powerActions = []machineAction{
 		Blocker: requirePowerID,
 		One:     buildConfirmBMC,
 	},
-	rotateBMCAction,
 	{
 		action:  action{ID: "bmc-rm", Label: "Remove BMC", Operation: api.OpRemoveBMC, Destructive: true, DryRun: true},
 		Blocker: requirePowerID,
@@ -267,17 +266,6 @@ func buildConfirmBMC(r *request, d *dialog, m api.MachineDetail) error {
 		help = "The machine itself reported " + address + ". " +
 			"Check that before you enter it, because it will receive the password."
 		address = "" // not prefilled: a compromised machine could name any address to get the password
-	}
-	if orZero(power.Account).Username != "" {
-		useOwn := d.choose(field{
-			Name:    "account",
-			Label:   "Account",
-			Options: []choice{{"", "muster's own, which needs no password"}, {"other", "Another account"}},
-		}) == ""
-		if useOwn {
-			buildConfirmOwnAccount(r, d, power, address)
-			return err
-		}
 	}
 	q := api.ConfirmBMCRequest{
 		Protocol: api.BMCProtocol(d.choose(field{
@@ -342,4 +330,12 @@ func buildConfirmBMC(r *request, d *dialog, m api.MachineDetail) error {
 			"and enter it here to pin it", certificate.Fingerprint)
 	}
 	return err
+}
+
+// describeBMCAccount returns the state of muster's own account in a BMC, with its error. It returns "" for nil.
+func describeBMCAccount(a *api.BMCAccount) string {
+	if a == nil {
+		return ""
+	}
+	return stateLabel(a.State) + prefixed(": ", a.Error)
 }

@@ -43,7 +43,7 @@ func bindOperations(a *API) {
 	bindBlob(a, api.OpBlob)
 	bindAnnounce(a, api.OpAnnounce)
 	bindSurvey(a, api.OpSurvey)
-	bindReportBurnIn(a, api.OpReportBurnIn)
+	bindReportTask(a, api.OpReportTask)
 	bindSessionChanged(a, api.OpSessionChanged)
 	bindTakeBundle(a, api.OpTakeBundle)
 	bindPermitSetup(a, api.OpPermitSetup)
@@ -560,13 +560,13 @@ func bindSurvey(a *API, o *api.Operation) {
 	})
 }
 
-func bindReportBurnIn(a *API, o *api.Operation) {
+func bindReportTask(a *API, o *api.Operation) {
 	type input struct {
 		ServerUUID string `path:"uuid" maxLength:"64"`
-		Body       api.BusBurnInReport
+		Body       api.BusTaskReport
 	}
 	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
-		return s.ReportBurnIn(ctx, in.ServerUUID, in.Body)
+		return s.ReportTask(ctx, in.ServerUUID, in.Body)
 	})
 }
 

@@ -139,8 +139,8 @@ func (stub stub) Survey(ctx context.Context, serverUUID string, s api.Survey) er
 	return stub.fake.recordCall("Survey", serverUUID, s)
 }
 
-func (stub stub) ReportBurnIn(ctx context.Context, serverUUID string, r api.BusBurnInReport) error {
-	return stub.fake.recordCall("ReportBurnIn", serverUUID, r)
+func (stub stub) ReportTask(ctx context.Context, serverUUID string, r api.BusTaskReport) error {
+	return stub.fake.recordCall("ReportTask", serverUUID, r)
 }
 
 func (stub stub) SessionChanged(ctx context.Context, serverUUID string, arg api.SessionChange) error {

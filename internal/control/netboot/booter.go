@@ -11,6 +11,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/images"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/display"
 )
 
 var (
@@ -20,7 +21,7 @@ SELECT server_uuid, setup_attempt, setup_session, bundle, setup_deadline, operat
 FROM registrations r LEFT JOIN images i ON i.digest = r.pi_digest AND i.kind = 'cloud'
 WHERE state = 'setting_up' ORDER BY server_uuid`)
 
-	busBurnInsQuery = db.Define("feed/burn-ins", `
+	busTasksQuery = db.Define("feed/burn-ins", `
 SELECT b.burn_in_id, b.seconds, '', '', '', r.session, r.server_uuid, r.session_booter
 FROM burn_ins b JOIN registrations r ON r.server_uuid = b.server_uuid
 WHERE b.node_id = '' AND b.deadline IS NOT NULL AND r.session <> ''
@@ -79,7 +80,7 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 		if f.Prefetch, err = images.FindRolloutImages(r); err != nil {
 			return err
 		}
-		if f.BurnIns, err = scope.findBurnIns(); err != nil {
+		if f.Tasks, err = scope.findTasks(); err != nil {
 			return err
 		}
 		f.Installs, err = scope.findInstalls()
@@ -88,19 +89,19 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 	return f, err
 }
 
-// findBurnIns returns the burn-ins and steps of the new machines that are not foreign.
-func (s booterScope) findBurnIns() ([]api.BusBurnIn, error) {
+// findTasks returns the burn-ins and steps of the new machines that are not foreign.
+func (s booterScope) findTasks() ([]api.BusTask, error) {
 	machines := map[string]scopedMachine{} // by the ID of the order
-	all, err := db.Collect(s.from, busBurnInsQuery, nil, func(scan db.Scan) (b api.BusBurnIn, err error) {
+	all, err := db.Collect(s.from, busTasksQuery, nil, func(scan db.Scan) (b api.BusTask, err error) {
 		var m scopedMachine
-		err = scan(&b.ID, &b.Seconds, &b.Step.Name, &b.Step.State, &b.Step.Boot, &b.Session, &m.uuid, &m.booter)
+		err = scan(&b.ID, &b.Seconds, &b.Step.Name, &b.Step.State, &b.Step.BootKey, &b.Session, &m.uuid, &m.booter)
 		machines[b.ID] = m
 		return b, err
 	})
 	if err != nil {
 		return nil, err
 	}
-	err = removeWhere(&all, func(b api.BusBurnIn) (bool, error) {
+	err = removeWhere(&all, func(b api.BusTask) (bool, error) {
 		return s.isForeignWork(machines[b.ID].uuid, machines[b.ID].booter)
 	})
 	return all, err
@@ -133,6 +134,7 @@ func (s booterScope) findInstalls() ([]api.Install, error) {
 func (op Operations) ReportBooter(ctx context.Context, b api.BooterStatus) error {
 	b.ClockSkewSeconds = int64(api.ClockSkew(b.Time, op.Now()) / time.Second)
 	b.Time = time.Time{}
+	explainRejectedManifests(&b)
 	return op.Write(ctx, "saving a booter's status", op.Now(), op.by, func(t *store.Tx) error {
 		// Accept the report even if the booter has used up its allowance of audit entries. That cannot
 		// flood the log: notices are left out while the allowance is spent, and every other entry
@@ -159,6 +161,21 @@ func (op Operations) ReportBooter(ctx context.Context, b api.BooterStatus) error
 		}
 		return t.UpdateOne(setStatusQuery, b.Booter, string(document), strings.Join(b.Addresses(), " "), t.Now)
 	})
+}
+
+// explainRejectedManifests adds the cause to the errors of a booter of version 0.1.0, which also lacks VLANs. It
+// drops the fields of a manifest that it does not know, such as the steps, and then finds the digest wrong.
+func explainRejectedManifests(b *api.BooterStatus) {
+	if b.SupportsVLANs {
+		return
+	}
+	for digest, text := range b.StagingErrors {
+		i := slices.Index(b.Errors, text)
+		if i >= 0 && strings.Contains(text, "but its content hashes to") {
+			b.Errors[i] = "this booter is too old to serve image " + display.ShortDigest(digest) + "; upgrade muster-booter"
+			b.StagingErrors[digest] = b.Errors[i]
+		}
+	}
 }
 
 // auditOtherDHCPServers audits each competing DHCP server that was absent from the booter's

@@ -85,7 +85,7 @@ func (s booterScope) admit(subject string, message any) error {
 			return s.checkAnnouncer(machine)
 		}
 		return nil
-	case *api.Survey, *api.BusBurnInReport, *api.TakeRequest, *api.SetupPermitRequest, *api.SetupProgress, *api.SetupOutcome:
+	case *api.Survey, *api.BusTaskReport, *api.TakeRequest, *api.SetupPermitRequest, *api.SetupProgress, *api.SetupOutcome:
 		machine, err := s.checkMachine(subject)
 		if err != nil {
 			return err

@@ -21,11 +21,11 @@ const (
 )
 
 const (
-	// accountStepTimeout limits the calls to a BMC for one step. If its replica crashes, the step is due again
+	// accountAttemptTimeout limits the calls to a BMC under one lease. If its replica crashes, they are due again
 	// after accountLeaseTerm.
-	accountStepTimeout = 50 * time.Second
-	accountLeaseTerm   = time.Minute
-	// The pause before a step is repeated doubles between these bounds.
+	accountAttemptTimeout = 50 * time.Second
+	accountLeaseTerm      = time.Minute
+	// The pause before the calls are repeated doubles between these bounds.
 	minAccountRetry = 2 * time.Second
 	maxAccountRetry = 2 * time.Minute
 	// setupCheckInterval is how soon muster notices that a setup has ended without completing.
@@ -36,7 +36,7 @@ const (
 var dueAccountsQuery = db.Define("bmc-accounts/due", store.SelectBMCAccounts+`
 WHERE due_at IS NOT NULL AND due_at <= $1 ORDER BY due_at LIMIT $2`)
 
-// errAccountChanged ends a step whose result no longer matters.
+// errAccountChanged ends an attempt whose result no longer matters.
 var errAccountChanged = errors.New("muster's account in the BMC was removed or changed meanwhile")
 
 func (op Operations) RotateBMCPassword(ctx context.Context, machine string) (out api.MachinePower, err error) {
@@ -152,7 +152,7 @@ func (s *Service) StuckAccounts(ctx context.Context) (map[string]api.BMCAccount,
 	return stuck, nil
 }
 
-// AdvanceAccounts carries out the steps that are due for muster's own accounts, each in its own goroutine.
+// AdvanceAccounts carries out the attempts that are due for muster's own accounts, each in its own goroutine.
 func (s *Service) AdvanceAccounts(ctx context.Context, now time.Time) error {
 	leased, err := s.leaseAccounts(ctx, now)
 	for _, a := range leased {
@@ -220,22 +220,22 @@ func followSetup(t *store.Tx, a *store.BMCAccount) error {
 	return t.PutBMCAccount(a)
 }
 
-// advanceAccount carries out the step for which a was leased, and saves its result.
+// advanceAccount carries out the attempt for which a was leased, and saves its result.
 func (s *Service) advanceAccount(ctx context.Context, a *store.BMCAccount) {
-	stepCtx, cancelStep := context.WithTimeout(ctx, accountStepTimeout)
-	defer cancelStep()
+	attemptCtx, cancelAttempt := context.WithTimeout(ctx, accountAttemptTimeout)
+	defer cancelAttempt()
 	failure := safego.Call(func() error {
 		if a.IsClaim {
-			return s.verifyClaim(stepCtx, a)
+			return s.verifyClaim(attemptCtx, a)
 		}
-		return s.settlePassword(stepCtx, a)
+		return s.settlePassword(attemptCtx, a)
 	})
 	if failure == nil {
 		return
 	}
 	saveCtx, cancelSave := withTimeToSave(ctx)
 	defer cancelSave()
-	err := s.updateAccount(saveCtx, a, func(t *store.Tx, a *store.BMCAccount) error { return saveFailedStep(t, a, failure) })
+	err := s.updateAccount(saveCtx, a, func(t *store.Tx, a *store.BMCAccount) error { return saveFailure(t, a, failure) })
 	if err != nil && !errors.Is(err, errAccountChanged) {
 		s.Log.Warn("cannot save the result of a call to a BMC; the call is repeated when its lease expires",
 			"machine", a.ServerUUID, "error", err)
@@ -245,7 +245,7 @@ func (s *Service) advanceAccount(ctx context.Context, a *store.BMCAccount) {
 // updateAccount passes the stored record of a leased account to change, in a transaction.
 func (s *Service) updateAccount(ctx context.Context, leased *store.BMCAccount, change func(*store.Tx, *store.BMCAccount) error) error {
 	return s.Write(ctx, "saving a BMC account", s.Now(), api.SystemCaller, func(t *store.Tx) error {
-		a, err := findSameStep(t, leased)
+		a, err := findSameAttempt(t, leased)
 		if err != nil {
 			return err
 		}
@@ -253,20 +253,20 @@ func (s *Service) updateAccount(ctx context.Context, leased *store.BMCAccount, c
 	})
 }
 
-// findSameStep returns the stored record of a leased account, or errAccountChanged if it has moved on.
-func findSameStep(from db.Querier, leased *store.BMCAccount) (*store.BMCAccount, error) {
+// findSameAttempt returns the stored record of a leased account, or errAccountChanged if it has moved on.
+func findSameAttempt(from db.Querier, leased *store.BMCAccount) (*store.BMCAccount, error) {
 	a, err := store.FindBMCAccount(from, leased.ServerUUID)
 	if err != nil {
 		return nil, err
 	}
-	if a == nil || a.Step != leased.Step {
+	if a == nil || a.AttemptID != leased.AttemptID {
 		return nil, errAccountChanged
 	}
 	return a, nil
 }
 
-// saveFailedStep decides what follows a step that has failed: the node's help, another attempt, or nothing.
-func saveFailedStep(t *store.Tx, a *store.BMCAccount, failure error) error {
+// saveFailure decides what follows a failed call to the BMC: the node's help, a repetition, or nothing.
+func saveFailure(t *store.Tx, a *store.BMCAccount, failure error) error {
 	reason := describeBMCError(failure)
 	isRefused := errors.Is(failure, bmc.ErrCredentials)
 	if isRefused && a.MayAskNode {
@@ -283,7 +283,7 @@ func saveFailedStep(t *store.Tx, a *store.BMCAccount, failure error) error {
 	return t.PutBMCAccount(a)
 }
 
-// A finalError is the failure of a step that another attempt would not change.
+// A finalError is a failure that a repetition would not change.
 type finalError struct{ error }
 
 func finalErrorf(format string, args ...any) error { return finalError{fmt.Errorf(format, args...)} }
@@ -354,7 +354,7 @@ func (s *Service) connectAccount(ctx context.Context, a *store.BMCAccount) (bmc.
 	// While the node can help, log in like a poll, which leaves the last attempt to fencing.
 	return s.connectBMC(ctx, b, bmcUse{isPoll: a.MayAskNode, beforeRequest: func(ctx context.Context) error {
 		return s.Read(ctx, "checking a BMC account", func(r *db.ReadTx) error {
-			_, err := findSameStep(r, a)
+			_, err := findSameAttempt(r, a)
 			return err
 		})
 	}})

@@ -203,7 +203,7 @@ func (p powerTarget) checkOwnLogin(t *store.Tx, v VerifiedBMC) (*store.BMCAccoun
 	if !v.own.isClaim {
 		return a, nil
 	}
-	if a.Step != v.own.account.Step {
+	if a.AttemptID != v.own.account.AttemptID {
 		return nil, errAccountChanged
 	}
 	owner, err := p.findOtherOwner(t, v)

@@ -60,9 +60,9 @@ func FollowBMCOrder(ctx context.Context, c *core.Core, by api.Caller, poll api.L
 	}
 	a, result := found[0], poll.BMC
 	if poll.Capability < api.BMCAccountCapability {
-		result = &api.BMCResult{Order: a.Step, Error: "its agent is too old; upgrade it"}
+		result = &api.BMCResult{Order: a.AttemptID, Error: "its agent is too old; upgrade it"}
 	}
-	if result != nil && result.Order == a.Step {
+	if result != nil && result.Order == a.AttemptID {
 		return nil, c.Write(ctx, "saving the result of a BMC order", c.Now(), by, func(t *store.Tx) error {
 			return saveNodeResult(t, a.ServerUUID, *result)
 		})
@@ -73,7 +73,7 @@ func FollowBMCOrder(ctx context.Context, c *core.Core, by api.Caller, poll api.L
 		c.Log.Warn("cannot order a node to set its BMC's password", "node", by.NodeID, "error", err)
 		return nil, nil
 	}
-	return &api.BMCOrder{ID: a.Step, BMCLogin: api.BMCLogin{Username: a.Username, Password: passwords[0]}}, nil
+	return &api.BMCOrder{ID: a.AttemptID, BMCLogin: api.BMCLogin{Username: a.Username, Password: passwords[0]}}, nil
 }
 
 // saveNodeResult has the password verified that a node has set, or records why the node could not set it.
@@ -82,7 +82,7 @@ func saveNodeResult(t *store.Tx, uuid string, result api.BMCResult) error {
 	if err != nil {
 		return err
 	}
-	if a == nil || a.Step != result.Order {
+	if a == nil || a.AttemptID != result.Order {
 		return nil
 	}
 	if result.Error != "" {
@@ -100,9 +100,9 @@ func saveNodeResult(t *store.Tx, uuid string, result api.BMCResult) error {
 	return t.MoveBMCAccount(a, api.BMCAccountVerifying)
 }
 
-// DoubtBMCAccounts has each of muster's own accounts checked, because a restored database may have lost a
+// RecheckBMCAccounts has each of muster's own accounts checked, because a restored database may have lost a
 // rotation. If a BMC refuses the stored passwords, its node sets a new one.
-func DoubtBMCAccounts(t *store.Tx) error {
+func RecheckBMCAccounts(t *store.Tx) error {
 	all, err := store.FindBMCAccounts(t, store.AllBMCAccountsQuery)
 	if err != nil {
 		return err

@@ -38,7 +38,7 @@ func withdrawPower(t *store.Tx) error {
 			return err
 		}
 	}
-	return power.DoubtBMCAccounts(t)
+	return power.RecheckBMCAccounts(t)
 }
 
 // removeBMC repeats the removal of a BMC, after the database has lost that change. The BMC belongs to a

@@ -14,7 +14,7 @@ var OverdueQuery = db.Define("expiry/steps", `SELECT server_uuid FROM step_runs 
 
 // SaveReport applies what a booter relays from the machine m to the machine's open run. It ignores a
 // report about anything else. The caller must have checked that it came on m's current connection.
-func SaveReport(t *store.Tx, m *store.Machine, relayed api.BusBurnInReport) error {
+func SaveReport(t *store.Tx, m *store.Machine, relayed api.BusTaskReport) error {
 	run, err := store.FindNewestStepRun(t, m.UUID)
 	if err != nil {
 		return err
@@ -80,7 +80,7 @@ func applyDeadline(t *store.Tx, run *store.StepRun) (bool, error) {
 	case deadline == nil || t.Now.Before(*deadline):
 		return false, nil
 	case run.State == api.RunPending:
-		return true, t.AdvanceStepRun(run, lifecycle.ExpireStep, "the machine did not load and check it in time")
+		return true, t.AdvanceStepRun(run, lifecycle.ExpireStep, "the machine did not load it in time")
 	}
 	return true, t.AdvanceStepRun(run, lifecycle.OverdueStep, "")
 }

@@ -47,8 +47,15 @@ func (m machine) describe(from db.Querier) (api.MachineSteps, error) {
 	if err != nil {
 		return view, err
 	}
-	view.Steps = append(view.Steps, facts.Steps...)
-	if r.SurveyedAt != nil && r.SurveySession == r.SessionID {
+	isSurveyed := r.SurveyedAt != nil && r.SurveySession == r.SessionID
+	if isSurveyed {
+		facts.Disks = r.Disks // a step must match the disks that its run will be bound to
+	}
+	for _, s := range facts.Steps {
+		s.Applies = step.Applies(s.Hardware, facts)
+		view.Steps = append(view.Steps, s)
+	}
+	if isSurveyed {
 		view.Disks = r.Disks
 		view.Digest = step.Digest(view, r.AnnouncedKey)
 	}
@@ -91,9 +98,6 @@ func (op Operations) StartStep(ctx context.Context, serverUUID string, r api.Ste
 			return err
 		}
 		operation := fmt.Sprintf("run step %s on machine %s", r.Step, m.Name())
-		if r.Step == "" {
-			operation = "check the steps of machine " + m.Name()
-		}
 		if err := store.CheckWork(t, m.Machine, work.Step, operation); err != nil {
 			return err
 		}
@@ -112,13 +116,9 @@ func (op Operations) StartStep(ctx context.Context, serverUUID string, r api.Ste
 }
 
 // chooseStep returns the step that r asks for, or why it cannot run on the machine m that view describes.
-// If r asks only for the checks, the result is a step without a name.
 func chooseStep(m *store.Machine, view api.MachineSteps, r api.StepRequest) (api.Step, error) {
 	if err := checkReady(m, view); err != nil {
 		return api.Step{}, err
-	}
-	if r.Step == "" {
-		return api.Step{}, nil
 	}
 	chosen, found := step.Find(view.Steps, r.Step)
 	typed := strings.TrimSpace(r.Confirm)
@@ -126,7 +126,7 @@ func chooseStep(m *store.Machine, view api.MachineSteps, r api.StepRequest) (api
 	switch {
 	case !found:
 		return chosen, fmt.Errorf("the image that it has booted has no such step; see muster machine step ls %s", m.UUID)
-	case chosen.Status == api.StepOtherHardware:
+	case !chosen.Applies:
 		return chosen, fmt.Errorf("the step is for other hardware (%s)", step.DescribeHardware(chosen.Hardware))
 	case r.Digest != view.Digest:
 		return chosen, errors.New("the machine, its steps or its disks are not those that were reviewed; review them again")
@@ -162,7 +162,7 @@ func (m machine) start(t *store.Tx, s api.Step) (api.StepRun, error) {
 		return api.StepRun{}, err
 	}
 	r := m.Registration
-	s.Status = ""
+	s.Applies = false
 	run := &store.StepRun{Number: 1, BootKey: r.AnnouncedKey, StepRun: api.StepRun{
 		ID: id, ServerUUID: m.UUID, Step: s, State: api.RunPending, RequestedBy: t.Caller.String(), RequestedAt: t.Now.UTC(),
 	}}

@@ -56,11 +56,11 @@ type BMCAccount struct {
 	IsClaim bool `json:"is_claim,omitempty"`
 	// MayAskNode lets the node set a new password if the BMC refuses all the stored ones.
 	MayAskNode bool `json:"may_ask_node,omitempty"`
-	// Step is random, and changes with every change of State. It tells a replica or a node whether the step
-	// that it has carried out is still the current one.
-	Step     string    `json:"step"`
-	Deadline time.Time `json:"deadline,omitzero"` // when the step fails
-	Failures int       `json:"failures,omitempty"`
+	// AttemptID is random, and changes with every change of State. It tells a replica or a node whether the work
+	// that it has carried out is still wanted.
+	AttemptID string    `json:"attempt_id"`
+	Deadline  time.Time `json:"deadline,omitzero"` // when the attempt fails
+	Failures  int       `json:"failures,omitempty"`
 
 	// The remaining fields are columns of their own.
 	ServerUUID string     `json:"-"`
@@ -126,7 +126,7 @@ func (t *Tx) RemoveMachineBMC(uuid, reason string) error {
 
 // MoveBMCAccount saves a in a new state. The state's work, if it has any, is due at once.
 func (t *Tx) MoveBMCAccount(a *BMCAccount, to api.BMCAccountState) (err error) {
-	if a.Step, err = t.Store.NewID(); err != nil {
+	if a.AttemptID, err = t.Store.NewID(); err != nil {
 		return err
 	}
 	a.State, a.Error, a.Failures, a.NodeID = to, "", 0, ""

@@ -19,11 +19,11 @@ const SelectBurnIns = `SELECT document, execution, parts,
  FROM registrations r WHERE r.server_uuid = burn_ins.server_uuid), server_uuid) FROM burn_ins`
 
 var (
-	burnInQuery      = db.Define("burn-ins/get", SelectBurnIns+` WHERE server_uuid = $1`)
-	nodeBurnInQuery  = db.Define("burn-ins/of-node", SelectBurnIns+` WHERE node_id = $1 AND deadline IS NOT NULL`)
-	openBurnInsQuery = db.Define("burn-ins/open", SelectBurnIns+` WHERE deadline >= 0 ORDER BY deadline`)
-	dropBurnInQuery  = db.Define("burn-ins/drop", `DELETE FROM burn_ins WHERE server_uuid = $1`)
-	putBurnInQuery   = db.Define("burn-ins/put", `
+	burnInQuery     = db.Define("burn-ins/get", SelectBurnIns+` WHERE server_uuid = $1`)
+	nodeBurnInQuery = db.Define("burn-ins/of-node", SelectBurnIns+` WHERE node_id = $1 AND deadline IS NOT NULL`)
+	openTasksQuery  = db.Define("burn-ins/open", SelectBurnIns+` WHERE deadline >= 0 ORDER BY deadline`)
+	dropBurnInQuery = db.Define("burn-ins/drop", `DELETE FROM burn_ins WHERE server_uuid = $1`)
+	putBurnInQuery  = db.Define("burn-ins/put", `
 INSERT INTO burn_ins (server_uuid, node_id, burn_in_id, seconds, model, state, requested_at, deadline, execution,
  document, parts)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)
@@ -77,7 +77,7 @@ func (t *Tx) PutBurnIn(b *BurnIn) error {
 // clock was ahead. clockLead is how far ahead it was. Each burn-in keeps the running time that it has
 // accumulated.
 func (t *Tx) RewindBurnIns(clockLead time.Duration) error {
-	open, err := db.Collect(t, openBurnInsQuery, nil, ScanBurnIn)
+	open, err := db.Collect(t, openTasksQuery, nil, ScanBurnIn)
 	if err != nil {
 		return err
 	}
@@ -240,7 +240,7 @@ func (t *Tx) withdrawBurnIn(uuid, problem string) error {
 // WithdrawBurnIns ends every unfinished burn-in; problem says why. A burn-in that the boot policy
 // started and that has found no fault is also deleted, so that the policy starts another.
 func (t *Tx) WithdrawBurnIns(problem string) error {
-	open, err := db.Collect(t, openBurnInsQuery, nil, ScanBurnIn)
+	open, err := db.Collect(t, openTasksQuery, nil, ScanBurnIn)
 	if err != nil {
 		return err
 	}

@@ -28,14 +28,14 @@ INSERT INTO step_runs (server_uuid, number, run_id, step, state, boot_key, deadl
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
 ON CONFLICT (server_uuid, number) DO UPDATE SET state = $5, deadline = $7, document = $8, output = $9`)
 	notableStepRunQuery = db.Define("steps/notable", selectStepRuns+`
-WHERE server_uuid = $1 AND (step <> '' OR state = 'pending') AND state <> 'canceled' ORDER BY number DESC LIMIT 1`)
+WHERE server_uuid = $1 AND state <> 'canceled' ORDER BY number DESC LIMIT 1`)
 )
 
 // A StepRun is the stored record of one run of an operator's step.
 type StepRun struct {
 	api.StepRun
 	Number  int64  // counts the machine's runs from 1
-	BootKey string // see api.StepOrder.Boot
+	BootKey string // see api.StepOrder.BootKey
 	Lines   StepOutput
 }
 
@@ -66,7 +66,7 @@ func FindNewestStepRun(from db.Querier, uuid string) (*StepRun, error) {
 }
 
 // FindNotableStepRun returns the run that says most about a machine's readiness, or nil. That is its
-// newest run, leaving aside those that have ended and could change nothing.
+// newest run, leaving aside those that were canceled.
 func FindNotableStepRun(from db.Querier, uuid string) (*api.StepRun, error) {
 	run, found, err := db.CollectOne(from, notableStepRunQuery, []any{uuid}, scanStepRun)
 	if err != nil {

@@ -1,7 +1,6 @@
 package inventory
 
 import (
-	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -15,7 +14,7 @@ func (f *Facts) readSteps(m *reader) {
 	m.readInto("steps", &steps)
 	for _, s := range steps[:min(len(steps), api.MaxSteps)] {
 		hasTimeout := s.TimeoutSeconds > 0 && s.TimeoutSeconds <= int(api.MaxStepTimeout/time.Second)
-		if !api.ValidStepName(s.Name) || !hasTimeout || !slices.Contains(api.StepStatuses, s.Status) {
+		if !api.ValidStepName(s.Name) || !hasTimeout {
 			m.warn("steps", "has an invalid step; it was ignored")
 			continue
 		}

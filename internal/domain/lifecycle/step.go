@@ -29,18 +29,18 @@ func defineStep() *lifecycle {
 	type R = row[api.StepRunState]
 	return define("step", "one run of an operator's program on a machine that awaits setup", perMachine, nil,
 		[]stateDef[api.StepRunState]{
-			{State: pending, Doc: "the machine loads the step and runs its check; the step's time limit is added to the timeout",
+			{State: pending, Doc: "the machine loads the step, runs nothing of it, and reports its disks",
 				End: &stateExit[api.StepRunState]{After: api.BurnInSilence, Raises: ExpireStep, LeadsTo: canceled, OperatorExit: CancelStep}},
-			{State: running, Doc: "the machine may run the step's program; nothing ends this by itself"},
+			{State: running, Doc: "the machine may run the step's check and, if it is needed, its program; nothing ends this by itself"},
 			{State: rebooting, Doc: "the machine may reboot once, and then runs the check; nothing ends this by itself"},
 			{State: api.RunSucceeded, Doc: "the check says that the step is done"},
-			{State: api.RunFailed, Doc: "a program failed, or the check says that the step is not done"},
+			{State: api.RunFailed, Doc: "the step did not load, a program failed, or the check says that the step is not done"},
 			{State: api.RunInterrupted, Doc: "the program was permitted to run, and its outcome is unknown"},
-			{State: canceled, Doc: "the program never ran"},
+			{State: canceled, Doc: "nothing of the step ran"},
 		}, []R{
 			{On: BeginStep, From: in(pending), To: running, Doc: "the machine has the disks that the operator reviewed"},
 			{On: RebootStep, From: in(running), To: rebooting},
-			{On: CompleteStep, From: in(pending, running, rebooting), To: api.RunSucceeded},
+			{On: CompleteStep, From: in(running, rebooting), To: api.RunSucceeded},
 			{On: FailStep, From: in(pending, running, rebooting), To: api.RunFailed},
 			{On: InterruptStep, From: in(running, rebooting), To: api.RunInterrupted,
 				Doc: "the machine restarted unasked, or its power was cut by force"},

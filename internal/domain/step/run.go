@@ -24,7 +24,7 @@ func Deadline(run api.StepRun) *time.Time {
 	case !run.State.IsOpen(), run.Overdue:
 		return nil
 	case run.State == api.RunPending:
-		return new(run.RequestedAt.Add(api.BurnInSilence + run.Step.Timeout()))
+		return new(run.RequestedAt.Add(api.BurnInSilence))
 	}
 	return new(run.BeganAt.Add(run.Step.Timeout()))
 }
@@ -35,41 +35,38 @@ func Observe(run api.StepRun, r api.StepReport, reviewed []api.Disk) (e api.Even
 	problem := condition.CleanText(inventory.RedactLine(r.Problem), maxProblem)
 	switch {
 	case run.State == api.RunPending:
-		return observePending(run, r, problem, reviewed)
+		return observePending(r, problem, reviewed)
 	case r.Restarted:
 		return observeRestarted(run, r.Phase, problem)
 	case run.State == api.RunRebooting:
 		return "", "" // the machine has yet to go down
-	case r.Phase == api.StepAwaitsBoot && run.Step.Reboot:
+	case r.Phase == api.StepNeedsReboot && run.Step.Reboot:
 		return lifecycle.RebootStep, ""
 	case r.Phase != api.StepFinished:
 		return "", "" // even without a valid answer, the program must be assumed to run
 	case problem != "":
 		return lifecycle.FailStep, problem
+	case r.WasDone:
+		return lifecycle.CompleteStep, "it was already done, and did not run"
 	}
 	return lifecycle.CompleteStep, "its check says that it is done"
 }
 
-func observePending(run api.StepRun, r api.StepReport, problem string, reviewed []api.Disk) (e api.Event, detail string) {
-	checksOnly := run.Step.Name == ""
+func observePending(r api.StepReport, problem string, reviewed []api.Disk) (e api.Event, detail string) {
 	switch {
 	case r.Restarted:
 		return lifecycle.WithdrawStep, "the machine restarted first"
 	case r.Phase == api.StepNotAnswered:
 		return lifecycle.WithdrawStep, problem
-	case r.Phase == api.StepAwaitsRun && !checksOnly:
+	case r.Phase == api.StepAwaitsPermit:
 		if change := DiskChange(reviewed, r.Disks); change != "" {
 			return lifecycle.WithdrawStep, condition.CleanText("since the review, "+change, maxProblem)
 		}
 		return lifecycle.BeginStep, ""
-	case r.Phase != api.StepFinished:
-		return "", ""
-	case problem != "":
-		return lifecycle.FailStep, problem
-	case checksOnly:
-		return lifecycle.CompleteStep, "every check has answered"
+	case r.Phase == api.StepFinished:
+		return lifecycle.FailStep, cmp.Or(problem, "the machine ended it without asking to begin")
 	}
-	return lifecycle.CompleteStep, "it was already done, and did not run"
+	return "", ""
 }
 
 // observeRestarted judges a run that has begun by the check that the machine has run after a restart.
@@ -118,12 +115,7 @@ func CleanOutput(lines []string) (clean []string) {
 }
 
 // Title names a run in a sentence, as in "step raid1".
-func Title(run api.StepRun) string {
-	if run.Step.Name == "" {
-		return "the check of its steps"
-	}
-	return "step " + run.Step.Name
-}
+func Title(run api.StepRun) string { return "step " + run.Step.Name }
 
 // NeedsAttention reports whether the run may have left its machine half prepared.
 func NeedsAttention(run api.StepRun) bool {
@@ -149,9 +141,9 @@ func Summary(run api.StepRun, now time.Time) string {
 	var text string
 	switch run.State {
 	case api.RunPending:
-		text = "the machine is loading and checking it"
+		text = "the machine is loading it"
 	case api.RunRunning:
-		text = "its program is running"
+		text = "the machine is running it"
 	case api.RunRebooting:
 		text = "the machine is rebooting, and will check it again"
 	default:

@@ -46,8 +46,14 @@ func CheckHardware(h api.StepHardware) error {
 			return fmt.Errorf("%q is not a valid pattern: %w", pattern, err)
 		}
 	}
+	if colons := strings.Count(h.PCI, ":"); h.PCI != "" && colons != 1 && colons != fullIDColons {
+		return fmt.Errorf("pci: %q is neither vendor:device nor vendor:device:subvendor:subdevice; write * for an ID that does not matter", h.PCI)
+	}
 	return nil
 }
+
+// fullIDColons is the number of colons in vendor:device:subvendor:subdevice.
+const fullIDColons = 3
 
 // normalize prepares a pattern or a name for path.Match, whose * would stop at a slash.
 func normalize(s string) string {
@@ -70,7 +76,11 @@ func Applies(h api.StepHardware, f inventory.Facts) bool {
 	var devices, models []string
 	if f.Revisions != nil {
 		for _, d := range f.Revisions.PCI {
-			devices = append(devices, d.Part)
+			id := d.Part
+			if strings.Count(h.PCI, ":") == fullIDColons {
+				id = d.FullID()
+			}
+			devices = append(devices, id)
 		}
 	}
 	for _, d := range f.Disks {

@@ -11,7 +11,7 @@ import (
 func TestApplies(t *testing.T) {
 	machine := inventory.Facts{
 		Manufacturer: "Dell Inc.", Product: "PowerEdge R650/xs", Disks: []api.Disk{{Model: "PM893"}},
-		Revisions: &inventory.Revisions{PCI: []api.PCIDevice{{Part: "8086:1572"}, {Part: "1000:005d"}}},
+		Revisions: &inventory.Revisions{PCI: []api.PCIDevice{{Part: "8086:1572"}, {Part: "1000:005d", Subsystem: "1028:1f47"}}},
 	}
 	for hardware, want := range map[api.StepHardware]bool{
 		{Vendor: "dell*"}:                    true,
@@ -20,6 +20,11 @@ func TestApplies(t *testing.T) {
 		{PCI: "1000:005D", Disk: "PM*"}:      true,
 		{Vendor: "Dell*", PCI: "1000:00e6"}:  false,
 		{Vendor: "Dell*", Disk: "ST4000NM*"}: false,
+		{PCI: "1000:005d:1028:1F47"}:         true,
+		{PCI: "1000:005d:1028:*"}:            true,
+		{PCI: "1000:005d:15d9:*"}:            false,
+		{PCI: "8086:1572:1028:*"}:            false, // its subsystem is not known
+		{PCI: "*:1f47"}:                      false,
 	} {
 		if got := Applies(hardware, machine); got != want {
 			t.Errorf("Applies(%+v) = %v, want %v", hardware, got, want)
@@ -41,8 +46,8 @@ func TestObserveAfterARestart(t *testing.T) {
 		"the tool rebooted by itself":     {api.RunRunning, true, api.StepFinished, "", lifecycle.CompleteStep},
 		"the power failed":                {api.RunRunning, false, api.StepFinished, "", lifecycle.InterruptStep},
 		"another image cannot check":      {api.RunRebooting, true, api.StepNotAnswered, "no report", lifecycle.InterruptStep},
-		"the machine asks to run again":   {api.RunRebooting, true, api.StepAwaitsRun, "", ""},
-		"the machine asks for a new boot": {api.RunRunning, true, api.StepAwaitsBoot, "", ""},
+		"the machine asks to run again":   {api.RunRebooting, true, api.StepAwaitsPermit, "", ""},
+		"the machine asks for a new boot": {api.RunRunning, true, api.StepNeedsReboot, "", ""},
 	} {
 		run := api.StepRun{State: c.state, Step: api.Step{Name: "flash", Reboot: c.reboot}}
 		if got, _ := Observe(run, api.StepReport{Restarted: true, Phase: c.phase, Problem: c.problem}, nil); got != c.want {

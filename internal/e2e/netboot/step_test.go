@@ -66,10 +66,10 @@ func TestLabSteps(t *testing.T) {
 			t.Errorf("before the step, the machine has the usable disk %+v, want none", d)
 		}
 	}
-	cli("machine step ls "+m.Serial, `volume +unchecked`, `setting +unchecked`)
+	cli("machine step ls "+m.Serial, `volume +yes +-`, `setting +yes +-`)
 
 	cli("machine step run volume"+confirmed+" --wait --timeout 20m", "succeeded")
-	cli("machine step ls "+m.Serial, `volume +done +succeeded`)
+	cli("machine step ls "+m.Serial, `volume +yes +succeeded`)
 	cli("machine approve "+m.Serial+" --pool btrfs --dry-run", `/dev/nvme0n1 .*VOLUME`)
 
 	cli("machine step run setting"+confirmed+" --wait --timeout 30m", "after the reboot, its check says that it is done")

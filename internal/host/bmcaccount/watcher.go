@@ -8,44 +8,64 @@ import (
 	"muster.internal/api"
 )
 
-// addressWait is how long a caller waits for the BMC's address. A working BMC usually needs less.
-const addressWait = time.Second
+// readingWait is how long a caller waits for a reading. A working BMC usually needs less.
+const readingWait = time.Second
 
-// A Watcher follows the settings of a BMC for a caller that asks periodically. It is safe for concurrent use.
+// A Watcher follows the settings of a BMC for a caller that asks periodically. A slow or hung BMC delays the caller
+// only for a moment; the caller then gets the previous result, and the reading goes on in the background. A Watcher
+// is safe for concurrent use.
 type Watcher struct {
 	BMC BMC
 
-	address   atomic.Value // a string; the result of the last reading
-	isReading atomic.Bool
+	address     atomic.Value // a string
+	description atomic.Pointer[api.HostBMC]
+	isReading   atomic.Bool
 }
 
-// Address returns the BMC's address as in api.HostBMC, or "". A slow or hung BMC delays it only for a moment.
-// It then returns the result of the previous reading, and the present one goes on for the next call.
+// Address returns the BMC's address as in api.HostBMC, or "".
 func (w *Watcher) Address() string {
-	if w.isReading.CompareAndSwap(false, true) {
-		done := make(chan struct{})
-		go func() {
-			defer close(done)
-			w.address.Store(w.BMC.Address(context.Background()))
-			w.isReading.Store(false)
-		}()
-		select {
-		case <-done:
-		case <-time.After(addressWait):
-		}
-	}
+	w.read(func() { w.address.Store(w.BMC.Address(context.Background())) })
 	address, _ := w.address.Load().(string) // empty until the first reading has ended
 	return address
 }
 
-// Update returns known, which may be nil, or a new description if known may be out of date. A BMC's driver or
-// lease may come late, its address may change, and an operator may fix what the plan has reported.
-func (w *Watcher) Update(ctx context.Context, known *api.HostBMC) *api.HostBMC {
-	if !known.IsUsable() {
-		return w.BMC.Describe(ctx)
+// Describe is like BMC.Describe. A BMC's driver or lease may come late, its address may change, and an operator may
+// fix what the plan has reported. When a reading has found such a change, Describe sends on changed if that has room.
+//
+// Only the first call waits for its reading, so that no setup is planned without the account of a slow BMC.
+func (w *Watcher) Describe(changed chan<- struct{}) *api.HostBMC {
+	if w.description.Load() == nil {
+		w.description.Store(w.BMC.Describe(context.Background()))
+		return w.description.Load()
 	}
-	if address := w.Address(); address != "" && address != known.Address {
-		return w.BMC.Describe(ctx)
+	w.read(func() {
+		known, found := w.description.Load(), w.BMC.Describe(context.Background())
+		isPassingFailure := known.IsUsable() && found.Problem != "" // if it lasts, the setup reports it
+		if isPassingFailure || *found == *known {
+			return
+		}
+		w.description.Store(found)
+		select {
+		case changed <- struct{}{}:
+		default:
+		}
+	})
+	return w.description.Load()
+}
+
+// read runs a reading in the background, unless another has not ended, and waits for it for at most readingWait.
+func (w *Watcher) read(reading func()) {
+	if !w.isReading.CompareAndSwap(false, true) {
+		return
 	}
-	return known
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		defer w.isReading.Store(false)
+		reading()
+	}()
+	select {
+	case <-done:
+	case <-time.After(readingWait):
+	}
 }

@@ -85,10 +85,10 @@ func (r *Runner) Follow(order *api.BurnInOrder, plane ControlPlane) {
 	}
 }
 
-// Answer handles a setup.BurnInScript, whose environment variables hold a burn-in order. It carries out
+// Answer handles a setup.TaskScript, whose environment variables hold a burn-in order. It carries out
 // the order, and returns the current progress report as JSON, to be used as the script's output.
 func (r *Runner) Answer(env map[string]string) string {
-	j := r.ensureJob(setup.ParseBurnIn(env).BurnInOrder, func(context.Context, *job) {})
+	j := r.ensureJob(setup.ParseTask(env).BurnInOrder, func(context.Context, *job) {})
 	if j == nil {
 		return "{}"
 	}

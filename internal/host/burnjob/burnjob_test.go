@@ -89,7 +89,7 @@ func TestStoppedOrderDoesNotStartAgain(t *testing.T) {
 	testbed.Synctest(t, func(t *testing.T) {
 		m := new(fakeMachine)
 		ask := func(r *Runner) (report api.BurnInReport) {
-			if err := json.Unmarshal([]byte(r.Answer(setup.BurnInEnv(api.BusBurnIn{BurnInOrder: order}))), &report); err != nil {
+			if err := json.Unmarshal([]byte(r.Answer(setup.TaskEnv(api.BusTask{BurnInOrder: order}))), &report); err != nil {
 				t.Fatal(err)
 			}
 			synctest.Wait()

@@ -53,6 +53,9 @@ func listPCIDevices(sys fs.FS) (all []api.PCIDevice) {
 			continue
 		}
 		d.Part = read("vendor") + ":" + read("device")
+		if subvendor := read("subsystem_vendor"); subvendor != "" {
+			d.Subsystem = subvendor + ":" + read("subsystem_device")
+		}
 		if driver, err := fs.ReadLink(sys, path.Join(dir, "driver")); err == nil {
 			d.Driver = path.Base(driver)
 		}

@@ -31,7 +31,7 @@ func TestPCIDevices(t *testing.T) {
 	add("0000:00:01.0/0000:01:00.0", gpu+",driver=nvidia,current_link_width=8,current_link_speed=2.5 GT/s PCIe,max_link_width=16,max_link_speed=32.0 GT/s PCIe")
 	add("0000:02:00.0", gpu+",power/runtime_status=suspended,current_link_width=1")
 	add("0000:03:00.0", "class=0x030000,vendor=0x1a03,device=0x2000")
-	add("0000:04:00.0", nic+",current_link_width=255,current_link_speed=Unknown")
+	add("0000:04:00.0", nic+",subsystem_vendor=0x1028,subsystem_device=0x0019,current_link_width=255,current_link_speed=Unknown")
 	add("0000:04:00.1", nic)
 	add("0000:04:01.0", nic+",physfn=x")
 	add("0000:05:00.0", "class=0x010802,vendor=0x144d,device=0xa824,current_link_width=4,current_link_speed=8 GT/s")
@@ -39,7 +39,7 @@ func TestPCIDevices(t *testing.T) {
 		{Kind: api.PCIGPU, Address: "0000:01:00.0", Part: "10de:2330", Driver: "nvidia",
 			Link: api.PCIeLink{Width: 8, SpeedMTs: 2500}, MaxLink: api.PCIeLink{Width: 8, SpeedMTs: 16000}},
 		{Kind: api.PCIGPU, Address: "0000:02:00.0", Part: "10de:2330"},
-		{Kind: api.PCINetwork, Address: "0000:04:00.0", Part: "15b3:101f", Driver: "mlx5_core"},
+		{Kind: api.PCINetwork, Address: "0000:04:00.0", Part: "15b3:101f", Subsystem: "1028:0019", Driver: "mlx5_core"},
 		{Kind: api.PCINVMe, Address: "0000:05:00.0", Part: "144d:a824", Link: api.PCIeLink{Width: 4, SpeedMTs: 8000}},
 	}
 	if got := listPCIDevices(sys); !slices.Equal(got, want) {

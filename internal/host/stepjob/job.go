@@ -20,17 +20,18 @@ var errWithdrawn = errors.New("the order was withdrawn")
 // A job carries out one order.
 type job struct {
 	runner    *Runner
-	id, name  string // name is empty if only the checks run
-	restarted bool   // the step's program may have run before, so only its check runs
+	id, name  string
+	restarted bool // the step's program may have run before, so only its check runs
 	cancel    func()
-	permitted chan struct{} // closed when the order allows the step's program to run
+	permitted chan struct{} // closed when the order allows the step to begin
 	done      chan struct{}
 	output    lineBuffer
 
 	mu      sync.Mutex
 	current api.StepPhase
-	disks   []api.Disk // set in the phase api.StepAwaitsRun
+	disks   []api.Disk // set in the phase api.StepAwaitsPermit
 	problem string
+	wasDone bool // see api.StepReport
 	// wasWithdrawn is set if the job ended because its order was withdrawn, before the step's program ran.
 	wasWithdrawn bool
 	hasBegun     bool // the step's program was started; used only by the job's goroutine
@@ -59,11 +60,11 @@ func (j *job) serves(id string) bool {
 	return j.id == id && !j.wasWithdrawn
 }
 
-// permit lets the job run the step's program, if it is waiting for that.
+// permit lets the job run the step's programs, if it is waiting for that.
 func (j *job) permit() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if j.current == api.StepAwaitsRun {
+	if j.current == api.StepAwaitsPermit {
 		j.current, j.disks = api.StepWorking, nil
 		close(j.permitted)
 	}
@@ -72,7 +73,7 @@ func (j *job) permit() {
 func (j *job) report() api.StepReport {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	r := api.StepReport{ID: j.id, Phase: j.current, Restarted: j.restarted, Disks: j.disks, Problem: j.problem}
+	r := api.StepReport{ID: j.id, Phase: j.current, Restarted: j.restarted, Disks: j.disks, WasDone: j.wasDone, Problem: j.problem}
 	r.Output = j.output.Lines()
 	if j.restarted {
 		r.Output = slices.Concat(j.runner.orphanOutput.Lines(), r.Output)
@@ -100,7 +101,7 @@ func (j *job) run(ctx context.Context) {
 		j.enter(api.StepFinished, nil, err.Error())
 	case needsReboot:
 		j.note("step %s takes effect after a reboot", j.name)
-		j.enter(api.StepAwaitsBoot, nil, "")
+		j.enter(api.StepNeedsReboot, nil, "")
 	default:
 		j.enter(api.StepFinished, nil, "")
 	}
@@ -115,7 +116,7 @@ func (j *job) carryOut(ctx context.Context) (needsReboot bool, err error) {
 		return false, errWithdrawn
 	}
 	s, found := step.Find(r.Steps, j.name)
-	if j.name != "" && !found {
+	if !found {
 		return false, fmt.Errorf("the image that the machine has booted has no step %s", j.name)
 	}
 	release, err := r.Machine.Prepare(ctx)
@@ -123,95 +124,82 @@ func (j *job) carryOut(ctx context.Context) (needsReboot bool, err error) {
 		return false, err
 	}
 	defer release()
-	if j.name == "" {
-		return false, j.checkAll(ctx)
+	if ctx.Err() != nil {
+		return false, errWithdrawn
 	}
+	if j.restarted {
+		return false, j.verify(s)
+	}
+	permittedDisks, err := j.awaitPermit(ctx)
+	if err != nil {
+		return false, err
+	}
+	overdue := time.AfterFunc(s.Timeout(), func() { j.note("step %s has exceeded its time limit; it is not stopped", s.Name) })
+	defer overdue.Stop()
+	return j.runIfNeeded(ctx, s, permittedDisks)
+}
 
-	isDone, err := j.check(ctx, s)
-	switch {
-	case err != nil:
+// awaitPermit reports the disks, and returns them once the control plane has compared them with those that the
+// operator reviewed.
+func (j *job) awaitPermit(ctx context.Context) ([]api.Disk, error) {
+	disks, err := j.runner.Machine.Disks()
+	if err != nil {
+		return nil, fmt.Errorf("cannot read the disks, so the step did not run: %w", err)
+	}
+	j.enter(api.StepAwaitsPermit, disks, "")
+	select {
+	case <-j.permitted:
+		return disks, nil
+	case <-ctx.Done():
+		return nil, errWithdrawn
+	case <-time.After(api.BurnInSilence):
+		return nil, errors.New("the control plane did not answer, so the step did not run")
+	}
+}
+
+// runIfNeeded runs the check of s and then, unless the step is done, the program that changes the machine. Both
+// the permit and the check can take long, so it compares the disks again before each program.
+func (j *job) runIfNeeded(ctx context.Context, s api.Step, permittedDisks []api.Disk) (needsReboot bool, err error) {
+	if err := j.checkMayRun(ctx, permittedDisks); err != nil {
 		return false, err
-	case isDone:
+	}
+	isDone, err := j.check(s)
+	if err != nil {
+		return false, err
+	}
+	if isDone {
+		j.mu.Lock()
+		defer j.mu.Unlock()
+		j.wasDone = true
 		return false, nil
-	case j.restarted:
-		return false, errors.New("its check says that it is not done")
 	}
-	if err := j.awaitPermit(ctx); err != nil {
+	if err := j.checkMayRun(ctx, permittedDisks); err != nil {
 		return false, err
 	}
-	if err := j.runProgram(s); err != nil {
+	j.hasBegun = true
+	j.note("running step %s; do not cut the power", s.Name)
+	_, err = j.execute(s, step.RunProgram)
+	j.runner.hasRun.Store(true)
+	if err != nil {
 		return false, err
 	}
 	if s.Reboot {
 		return true, nil
 	}
 	// The result is needed even if the order was withdrawn meanwhile, as it is while the booter is thought lost.
-	if isDone, err = j.check(context.WithoutCancel(ctx), s); err != nil {
-		return false, err
-	}
-	if !isDone {
-		return false, errors.New("its program succeeded, but its check says that it is not done")
+	if err := j.verify(s); err != nil {
+		return false, fmt.Errorf("its program succeeded, but %w", err)
 	}
 	return false, nil
 }
 
-// checkAll runs the check of each step that applies to the machine. It returns the first failure.
-func (j *job) checkAll(ctx context.Context) (first error) {
-	for _, s := range j.runner.Steps {
-		if !j.runner.applies(s) {
-			continue
-		}
-		if _, err := j.check(ctx, s); first == nil {
-			first = err
-		}
-	}
-	return first
-}
-
-// check runs the check of s, and records its answer.
-func (j *job) check(ctx context.Context, s api.Step) (isDone bool, err error) {
-	if ctx.Err() != nil {
-		return false, errWithdrawn
-	}
-	// A step may replace the disks that it applies to, so other hardware counts only before its program has run.
-	mayHaveRun := j.restarted || j.hasBegun
-	if !mayHaveRun && !j.runner.applies(s) {
-		return false, fmt.Errorf("step %s is for other hardware", s.Name)
-	}
-	j.note("checking step %s", s.Name)
-	exitStatus, err := j.execute(s, step.CheckProgram)
-	switch {
-	case err == nil:
-		j.runner.setStatus(s.Name, api.StepIsDone)
-		return true, nil
-	case exitStatus == step.ExitNeeded:
-		j.runner.setStatus(s.Name, api.StepIsNeeded)
-		return false, nil
-	}
-	j.runner.setStatus(s.Name, api.StepCheckFailed)
-	return false, err
-}
-
-// awaitPermit reports the disks, and waits until the control plane has compared them with those that the
-// operator reviewed. That can take long, so awaitPermit then verifies that the disks are still the same.
-func (j *job) awaitPermit(ctx context.Context) error {
-	reported, err := j.runner.Machine.Disks()
-	if err != nil {
-		return fmt.Errorf("cannot read the disks, so the step did not run: %w", err)
-	}
-	j.enter(api.StepAwaitsRun, reported, "")
-	select {
-	case <-j.permitted:
-	case <-ctx.Done():
-		return errWithdrawn
-	case <-time.After(api.BurnInSilence):
-		return errors.New("the control plane did not answer, so the step did not run")
-	}
+// checkMayRun returns an error unless the order stands, and the machine still has exactly the permitted disks.
+func (j *job) checkMayRun(ctx context.Context, permittedDisks []api.Disk) error {
 	present, err := j.runner.Machine.Disks()
 	if err != nil {
 		return fmt.Errorf("cannot read the disks, so the step did not run: %w", err)
 	}
-	if change := step.DiskChange(reported, present); change != "" {
+	if change := step.DiskChange(permittedDisks, present); change != "" {
 		return fmt.Errorf("the step did not run, because %s", change)
 	}
 	if ctx.Err() != nil {
@@ -220,15 +208,26 @@ func (j *job) awaitPermit(ctx context.Context) error {
 	return nil
 }
 
-// runProgram runs the program that changes the machine. At the time limit, it only says so.
-func (j *job) runProgram(s api.Step) error {
-	j.hasBegun = true
-	defer j.runner.noteRun()
-	j.note("running step %s; do not cut the power", s.Name)
-	overdue := time.AfterFunc(s.Timeout(), func() { j.note("step %s has exceeded its time limit; it is not stopped", s.Name) })
-	defer overdue.Stop()
-	_, err := j.execute(s, step.RunProgram)
-	return err
+// check runs the check of s.
+func (j *job) check(s api.Step) (isDone bool, err error) {
+	j.note("checking step %s", s.Name)
+	exitStatus, err := j.execute(s, step.CheckProgram)
+	if exitStatus == step.ExitNeeded {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// verify returns an error unless the check of s says that the step is done.
+func (j *job) verify(s api.Step) error {
+	isDone, err := j.check(s)
+	if err != nil {
+		return err
+	}
+	if !isDone {
+		return errors.New("its check says that it is not done")
+	}
+	return nil
 }
 
 // execute runs one of the programs of s. Unless that exits with 0, the error quotes the cause from its output.

@@ -1,7 +1,7 @@
 // Package stepjob runs an operator's steps on a machine that awaits setup, in the background.
 //
-// A job asks before it runs a step's program and before it reboots, and waits until the standing order
-// allows that. It never kills a program, because a vendor's tool may be writing firmware.
+// A job asks before it runs anything of a step, even its check, and before it reboots, and waits until the
+// standing order allows that. It never kills a program, because a vendor's tool may be writing firmware.
 package stepjob
 
 import (
@@ -9,13 +9,12 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
-	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/inventory"
-	"muster.internal/internal/domain/step"
 	"muster.internal/internal/host/burnjob"
 	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/proto/setup"
@@ -38,8 +37,8 @@ type Machine interface {
 // Config describes the machine that a Runner works on.
 type Config struct {
 	Machine Machine
-	Steps   []api.Step      // the steps in the image
-	Facts   inventory.Facts // the hardware at the start, and the public key of this boot
+	Steps   []api.Step // the steps in the image
+	BootKey string     // the public key that the machine announces in this boot
 	// BurnIn runs the machine's burn-ins, whose orders arrive in the same script as those of steps.
 	BurnIn *burnjob.Runner
 	Log    func(string)
@@ -54,22 +53,16 @@ type Runner struct {
 	orphanEnded  chan struct{}
 	orphanOutput lineBuffer
 
-	handling  sync.Mutex      // held while a script is handled, so that only one job can start
-	job       *job            // of the latest order, or nil; written with both locks held
-	permitted map[string]bool // by ID, the orders that have allowed their program to run; guarded by handling
+	handling  sync.Mutex          // held while a script is handled, so that only one job can start
+	job       atomic.Pointer[job] // of the latest order, or nil; written with handling held
+	permitted map[string]bool     // by ID, the orders that have allowed their step to begin; guarded by handling
 
-	mu       sync.Mutex
-	disks    []api.Disk                // as last announced
-	statuses map[string]api.StepStatus // the answers of the checks, by step
-	hasRun   bool                      // a step's program has run since the last call of Describe
+	hasRun atomic.Bool // a step's program has run since the last call of Describe
 }
 
 // NewRunner returns a Runner that takes orders until ctx ends.
 func NewRunner(ctx context.Context, c Config) *Runner {
-	r := &Runner{
-		Config: c, ctx: ctx, orphanEnded: make(chan struct{}), permitted: map[string]bool{}, statuses: map[string]api.StepStatus{},
-		disks: c.Facts.Disks,
-	}
+	r := &Runner{Config: c, ctx: ctx, orphanEnded: make(chan struct{}), permitted: map[string]bool{}}
 	follow := c.Machine.FindOrphan()
 	if follow == nil {
 		close(r.orphanEnded)
@@ -79,65 +72,21 @@ func NewRunner(ctx context.Context, c Config) *Runner {
 	go func() {
 		defer close(r.orphanEnded)
 		follow(&r.orphanOutput)
-		r.noteRun()
+		r.hasRun.Store(true)
 	}()
 	return r
 }
 
-// Describe sets the fields of f that are about steps. f must have the present disks. Describe reports whether
-// a step may have changed the hardware since the last call, so that the caller must read the rest of f again.
+// Describe sets the fields of f that are about steps. It reports whether a step may have changed the hardware
+// since the last call, so that the caller must read the rest of f again.
 func (r *Runner) Describe(f *inventory.Facts) (isOutdated bool) {
-	f.StepIsRunning = r.isBusy()
-	f.Steps = slices.Clone(r.Steps)
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.disks = slices.Clone(f.Disks)
-	for i, s := range f.Steps {
-		switch status, isChecked := r.statuses[s.Name]; {
-		case !r.appliesLocked(s):
-			f.Steps[i].Status = api.StepOtherHardware
-		case isChecked:
-			f.Steps[i].Status = status
-		default:
-			f.Steps[i].Status = api.StepUnchecked
-		}
-	}
-	isOutdated, r.hasRun = r.hasRun, false
-	return isOutdated
-}
-
-// applies reports whether s is for the machine's hardware. An earlier step may have shown or hidden disks.
-func (r *Runner) applies(s api.Step) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.appliesLocked(s)
-}
-
-func (r *Runner) appliesLocked(s api.Step) bool {
-	present := r.Facts
-	present.Disks = r.disks
-	return step.Applies(s.Hardware, present)
-}
-
-// noteRun records that a step's program has run, which may have changed the answer of any check.
-func (r *Runner) noteRun() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	clear(r.statuses)
-	r.hasRun = true
-}
-
-func (r *Runner) setStatus(name string, status api.StepStatus) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.statuses[name] = status
+	f.Steps, f.StepIsRunning = r.Steps, r.isBusy()
+	return r.hasRun.Swap(false)
 }
 
 // isBusy reports whether a program of a step is running, or may start without a further order.
 func (r *Runner) isBusy() bool {
-	r.mu.Lock()
-	j := r.job
-	r.mu.Unlock()
+	j := r.job.Load()
 	return !isClosed(r.orphanEnded) || j != nil && j.phase() == api.StepWorking
 }
 
@@ -167,8 +116,8 @@ func (r *Runner) Handle(m busclient.Message) (reply busclient.Reply, isAnswered 
 		r.BurnIn.Stop()
 		refusal.Stdout = setup.FailureLine(errBusy.Error()) + "\n"
 		return refusal, !r.withdraw()
-	case setup.BurnInScript:
-		order := setup.ParseBurnIn(m.Env)
+	case setup.TaskScript:
+		order := setup.ParseTask(m.Env)
 		if order.IsStep() {
 			r.BurnIn.Stop()
 			return r.answer(order), true
@@ -191,12 +140,13 @@ func (r *Runner) withdraw() (isIdle bool) {
 
 // withdrawJob is like withdraw, but disregards a program that an earlier process has left running.
 func (r *Runner) withdrawJob() (hasEnded bool) {
-	if r.job == nil {
+	j := r.job.Load()
+	if j == nil {
 		return true
 	}
-	r.job.cancel()
+	j.cancel()
 	select {
-	case <-r.job.done:
+	case <-j.done:
 		return true
 	case <-time.After(withdrawalWait):
 		return false
@@ -204,21 +154,29 @@ func (r *Runner) withdrawJob() (hasEnded bool) {
 }
 
 // answer carries out the order of a step as far as it allows, and replies with the report.
-func (r *Runner) answer(order api.BusBurnIn) busclient.Reply {
-	if !r.job.serves(order.ID) {
+func (r *Runner) answer(order api.BusTask) busclient.Reply {
+	if !r.job.Load().serves(order.ID) {
+		// An order that has gone beyond pending without this process, or that returns after a restore of the
+		// database, may have been carried out already.
+		isPending := order.Step.State == api.RunPending
+		isNew := isPending && order.Step.BootKey == r.BootKey && !r.permitted[order.ID]
+		if isPending && !isNew {
+			// Not even the check may run, because the control plane has not compared the disks.
+			return replyWith(api.StepReport{ID: order.ID, Phase: api.StepWorking, Restarted: true})
+		}
 		if !r.withdrawJob() {
 			return replyWith(api.StepReport{ID: order.ID, Phase: api.StepNotAnswered, Problem: errBusy.Error()})
 		}
-		r.start(order)
+		r.start(order, !isNew)
 	}
-	j := r.job
+	j := r.job.Load()
 	if order.Step.State == api.RunRunning {
 		r.permitted[order.ID] = true
 		j.permit()
 	}
 	report := j.report()
 	reply := replyWith(report)
-	if order.Step.State == api.RunRebooting && report.Phase == api.StepAwaitsBoot {
+	if order.Step.State == api.RunRebooting && report.Phase == api.StepNeedsReboot {
 		reply.ExitStatus = setup.ExitReboot
 	}
 	return reply
@@ -229,18 +187,13 @@ func replyWith(report api.StepReport) busclient.Reply {
 	return busclient.Reply{Stdout: string(text)}
 }
 
-// start begins the job of a new order.
-func (r *Runner) start(order api.BusBurnIn) {
-	// An order that has gone beyond pending without this process, or that returns after a restore of the
-	// database, may have been carried out already.
-	isNew := order.Step.Boot == r.Facts.PublicKey && order.Step.State == api.RunPending && !r.permitted[order.ID]
+// start begins the job of an order. If restarted is set, the job only checks what an earlier one has done.
+func (r *Runner) start(order api.BusTask, restarted bool) {
 	ctx, cancel := context.WithCancel(r.ctx)
 	j := &job{
-		runner: r, id: order.ID, name: order.Step.Name, restarted: !isNew,
+		runner: r, id: order.ID, name: order.Step.Name, restarted: restarted,
 		cancel: cancel, permitted: make(chan struct{}), done: make(chan struct{}), current: api.StepWorking,
 	}
-	r.mu.Lock()
-	r.job = j
-	r.mu.Unlock()
+	r.job.Store(j)
 	go j.run(ctx)
 }

@@ -12,7 +12,6 @@ import (
 	"testing"
 
 	"muster.internal/api"
-	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/burnjob"
 	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/proto/setup"
@@ -39,7 +38,7 @@ type bench struct {
 }
 
 func benchIn(t *testing.T, dir string) *bench {
-	return &bench{T: t, dir: dir, step: api.Step{Name: "flash", Hardware: api.StepHardware{Vendor: "acme"}, TimeoutSeconds: 600}}
+	return &bench{T: t, dir: dir, step: api.Step{Name: "flash", TimeoutSeconds: 600}}
 }
 
 func newBench(t *testing.T, check, run string) *bench {
@@ -72,7 +71,7 @@ func (b *bench) startAgent(key string) {
 	}
 	log := func(string) {}
 	b.runner = NewRunner(b.Context(), Config{
-		Machine: programs, Steps: []api.Step{b.step}, Facts: inventory.Facts{Manufacturer: "ACME", PublicKey: key},
+		Machine: programs, Steps: []api.Step{b.step}, BootKey: key,
 		BurnIn: burnjob.NewRunner(b.Context(), nil, log), Log: log,
 	})
 }
@@ -80,9 +79,9 @@ func (b *bench) startAgent(key string) {
 // send sends an order that was requested while the machine had the key "first".
 func (b *bench) send(state api.StepRunState) (report api.StepReport, exitStatus int) {
 	b.Helper()
-	order := api.BusBurnIn{Step: api.StepOrder{Name: b.step.Name, State: state, Boot: "first"}}
+	order := api.BusTask{Step: api.StepOrder{Name: b.step.Name, State: state, BootKey: "first"}}
 	order.ID = "run1"
-	reply, _ := b.runner.Handle(busclient.Message{Script: setup.BurnInScript, Env: setup.BurnInEnv(order)})
+	reply, _ := b.runner.Handle(busclient.Message{Script: setup.TaskScript, Env: setup.TaskEnv(order)})
 	if err := json.Unmarshal([]byte(reply.Stdout), &report); err != nil {
 		b.Fatalf("the reply %+v is no report: %v", reply, err)
 	}
@@ -154,21 +153,60 @@ func TestOutcomes(t *testing.T) {
 			b.startAgent("first")
 			b.settle(api.RunPending)
 			b.wantRuns(0)
-			b.wantFinished(b.settle(api.RunRunning), c.problem)
+			report := b.settle(api.RunRunning)
+			b.wantFinished(report, c.problem)
+			if want := name == "already done"; report.WasDone != want {
+				t.Errorf("the report has WasDone %t, want %t", report.WasDone, want)
+			}
 			b.wantRuns(c.runs)
 		})
 	}
 }
 
+func (b *bench) addDisk() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.disks = []api.Disk{{Path: "/dev/sdz"}}
+}
+
+func TestNothingRunsBeforeThePermit(t *testing.T) {
+	b := newBench(t, countRun, countRun)
+	b.startAgent("first")
+	if got := b.settle(api.RunPending).Phase; got != api.StepAwaitsPermit {
+		t.Errorf("the job is %s, want %s", got, api.StepAwaitsPermit)
+	}
+	b.wantRuns(0)
+}
+
+func TestPendingOrderOfAnotherBootRunsNothing(t *testing.T) {
+	b := newBench(t, countRun, countRun)
+	b.startAgent("second")
+	if report, _ := b.send(api.RunPending); !report.Restarted {
+		t.Errorf("the report is %+v, want it to say that the machine has restarted", report)
+	}
+	if b.runner.job.Load() != nil {
+		t.Error("the order has started a job")
+	}
+}
+
 func TestDiskThatAppearsBeforeThePermitStopsTheStep(t *testing.T) {
-	b := newBench(t, doneAfterRun, countRun)
+	b := newBench(t, countRun, countRun)
 	b.startAgent("first")
 	b.settle(api.RunPending)
-	b.mu.Lock()
-	b.disks = []api.Disk{{Path: "/dev/sdz"}}
-	b.mu.Unlock()
+	b.addDisk()
 	b.wantFinished(b.settle(api.RunRunning), "/dev/sdz has appeared")
 	b.wantRuns(0)
+}
+
+func TestDiskThatAppearsDuringTheCheckStopsTheStep(t *testing.T) {
+	b := newBench(t, heldRun+"; exit 1", countRun)
+	b.startAgent("first")
+	b.settle(api.RunPending)
+	b.awaitOutput("started")
+	b.addDisk()
+	b.write("release", "")
+	b.wantFinished(b.settle(api.RunRunning), "/dev/sdz has appeared")
+	b.wantRuns(1) // only the check
 }
 
 func TestRebootNeedsAnOrderAndIsNotRepeated(t *testing.T) {
@@ -182,7 +220,7 @@ func TestRebootNeedsAnOrderAndIsNotRepeated(t *testing.T) {
 			t.Errorf("the reply to the order %s has the exit status %d, want %d", state, got, want)
 		}
 	}
-	for _, stale := range []api.StepRunState{api.RunPending, api.RunRunning, api.RunRebooting} {
+	for _, stale := range []api.StepRunState{api.RunRunning, api.RunRebooting} {
 		b.startAgent("second")
 		b.wantFinished(b.settle(stale), "not done")
 	}
@@ -195,7 +233,7 @@ func TestProgramOutlastsItsTimeLimitAndItsOrder(t *testing.T) {
 	b.startAgent("first")
 	b.settle(api.RunPending)
 	b.awaitOutput("exceeded its time limit")
-	b.runner.Handle(busclient.Message{Script: setup.BurnInScript}) // the empty order
+	b.runner.Handle(busclient.Message{Script: setup.TaskScript}) // the empty order
 	b.wantSetupRefused()
 
 	b.write("release", "")
@@ -207,7 +245,7 @@ func TestOrderThatReturnsAfterItsWithdrawalIsCarriedOut(t *testing.T) {
 	b := newBench(t, doneAfterRun, countRun)
 	b.startAgent("first")
 	b.settle(api.RunPending)
-	b.runner.Handle(busclient.Message{Script: setup.BurnInScript}) // the empty order
+	b.runner.Handle(busclient.Message{Script: setup.TaskScript}) // the empty order
 	b.wantRuns(0)
 
 	b.settle(api.RunPending)
@@ -259,41 +297,6 @@ func TestEndlessOutputKeepsItsEnd(t *testing.T) {
 	}
 }
 
-// announce has the runner describe the machine with disks of the given models, and returns the step's status.
-func (b *bench) announce(models ...string) api.StepStatus {
-	var f inventory.Facts
-	for _, model := range models {
-		f.Disks = append(f.Disks, api.Disk{Model: model})
-	}
-	b.runner.Describe(&f)
-	return f.Steps[0].Status
-}
-
-func TestStepAppliesToADiskThatAppearedAfterTheBoot(t *testing.T) {
-	b := newBench(t, doneAfterRun, heldRun)
-	b.step.Hardware.Disk = "Flash*"
-	b.startAgent("first")
-	if got := b.announce("Flash 3"); got != api.StepUnchecked {
-		t.Fatalf("the step's status is %q, want %q", got, api.StepUnchecked)
-	}
-	b.settle(api.RunPending)
-	b.awaitOutput("started")
-	b.announce("Volume") // the step has replaced the disk, which must not fail its last check
-	b.write("release", "")
-	b.wantFinished(b.settle(api.RunRunning), "")
-	b.wantRuns(1)
-}
-
-func TestStepDoesNotApplyToADiskThatIsGone(t *testing.T) {
-	b := newBench(t, doneAfterRun, countRun)
-	b.step.Hardware.Disk = "Flash*"
-	b.startAgent("first")
-	b.announce("Flash 3")
-	b.announce("Volume")
-	b.wantFinished(b.settle(api.RunPending), "other hardware")
-	b.wantRuns(0)
-}
-
 func TestFailureAfterBinaryOutputIsExplained(t *testing.T) {
 	b := newBench(t, doneAfterRun, `head -c 5000000 /dev/urandom; printf '\nerror: no drive\n'; exit 1`)
 	b.startAgent("first")
@@ -309,6 +312,7 @@ func TestMissingInterpreterIsExplained(t *testing.T) {
 	b := newBench(t, doneAfterRun, countRun)
 	b.write("check", "#!/no/such/python\n")
 	b.startAgent("first")
-	b.wantFinished(b.settle(api.RunPending), "its interpreter")
+	b.settle(api.RunPending)
+	b.wantFinished(b.settle(api.RunRunning), "its interpreter")
 	b.wantRuns(0)
 }

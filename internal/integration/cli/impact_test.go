@@ -31,7 +31,7 @@ func TestDisruptiveCommandsShowTheirImpact(t *testing.T) {
 		// The planner decides what follows from giving up a resource.
 		"machine config resolve",
 		// The machine is idle.
-		"machine burn-in start", "machine burn-in cancel", "machine step check", "machine step run", "machine step cancel",
+		"machine burn-in start", "machine burn-in cancel", "machine step run", "machine step cancel",
 		// It only adds services, on the server where it runs.
 		"init",
 		// These destroy only disks that no placement uses any more, and list them.

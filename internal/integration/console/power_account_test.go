@@ -25,27 +25,3 @@ func TestApprovalDialogCanDeclineTheBMCAccount(t *testing.T) {
 		}
 	}
 }
-
-func TestDialogsOfMustersOwnBMCAccount(t *testing.T) {
-	t.Parallel()
-	f := startFleet(t, 147, dev.Config{Machines: 1, HostInterface: true})
-	v, m := f.signIn(f.URL(), "alice", api.Admin), f.setUp(1)
-	awaitAccount := func(what string, condition func(api.BMCAccount) bool) (account api.BMCAccount) {
-		testbed.WaitFor(t, what, func() bool {
-			power, err := f.admin.MachinePower(t.Context(), m.ServerUUID)
-			check(t, err)
-			account = *power.Account
-			return account.State == api.BMCAccountReady && condition(account)
-		})
-		return account
-	}
-	first := awaitAccount("the account to be verified", func(api.BMCAccount) bool { return true })
-
-	for _, action := range []string{"bmc-confirm", "bmc-rotate"} {
-		path := "/actions/" + action + "?id=" + m.ID
-		if r := v.post(path, v.get(path).form()); !r.succeeded() {
-			t.Fatalf("%s failed:\n%s", action, textOf(r.root))
-		}
-	}
-	awaitAccount("the password to change", func(a api.BMCAccount) bool { return a.PasswordChangedAt.After(first.PasswordChangedAt) })
-}

@@ -109,7 +109,7 @@ func TestCredentialsActOnlyForTheirSubject(t *testing.T) {
 		"/v1/booter/traces":                               {"", map[string]any{"booter": "b1", "traces": []api.BootTrace{}}},
 		"/v1/booter/announce":                             {"", approved.Announcement()},
 		"/v1/booter/registrations/{uuid}/survey":          {approved.UUID, api.Survey{Session: approved.Session}},
-		"/v1/booter/registrations/{uuid}/burn-in":         {approved.UUID, api.BusBurnInReport{Session: approved.Session}},
+		"/v1/booter/registrations/{uuid}/burn-in":         {approved.UUID, api.BusTaskReport{Session: approved.Session}},
 		"/v1/booter/registrations/{uuid}/session-changed": {approved.UUID, api.SessionChange{Lost: approved.Session, Source: approved.Addr}},
 		"/v1/booter/registrations/{uuid}/take":            {approved.UUID, api.TakeRequest{Attempt: attempt, Session: approved.Session}},
 		"/v1/booter/registrations/{uuid}/permit":          {running.UUID, api.SetupPermitRequest{Permit: api.PermitWrite, MAC: running.MAC}},

@@ -85,8 +85,8 @@ func (m *subject) report(r api.BurnInReport) {
 func (m *subject) reportOnBus(session string, r api.BurnInReport) {
 	m.Helper()
 	r.ID = m.id
-	MustSucceed(m, m.s.At(m.now, BooterCaller).ReportBurnIn(m.Context(), m.machine.UUID,
-		api.BusBurnInReport{Session: session, Report: r}))
+	MustSucceed(m, m.s.At(m.now, BooterCaller).ReportTask(m.Context(), m.machine.UUID,
+		api.BusTaskReport{Session: session, Report: r}))
 }
 
 func result(state api.BurnInState, speed int64) api.BurnInReport {
@@ -109,8 +109,8 @@ func (m *subject) want(state api.BurnInState, problem string) {
 	if b.State != state || !strings.Contains(b.Problem, problem) {
 		m.Fatalf("the burn-in is %s (%s), want %s (%s)", b.State, b.Problem, state, problem)
 	}
-	onBus := slices.Contains(Must[api.BooterFeed](m)(m.s.Netboot.BooterFeed(m.Context(), BooterCaller, 0)).BurnIns,
-		api.BusBurnIn{BurnInOrder: b.BurnInOrder, Session: "s1"})
+	onBus := slices.Contains(Must[api.BooterFeed](m)(m.s.Netboot.BooterFeed(m.Context(), BooterCaller, 0)).Tasks,
+		api.BusTask{BurnInOrder: b.BurnInOrder, Session: "s1"})
 	onLink := m.node != "" &&
 		Must[delivery.PendingUpdates](m)(m.s.Delivery.PendingUpdates(m.Context(), m.node, 99)).BurnIn == b.BurnInOrder
 	if onBus != (state.IsOpen() && m.node == "") || onLink != (state.IsOpen() && m.node != "") {
@@ -424,7 +424,7 @@ func TestPolicy(t *testing.T) {
 		letPass(60)
 		r := result(api.BurnInPassed, 1)
 		r.ID = b.ID
-		p.OK(p.Enroll.ReportBurnIn(ctx, good.UUID, api.BusBurnInReport{Session: good.Session, Report: r}))
+		p.OK(p.Enroll.ReportTask(ctx, good.UUID, api.BusTaskReport{Session: good.Session, Report: r}))
 
 		// A pass that is shorter than the policy does not count.
 		policy = MustCall(p, p.Admin.BootPolicy)
@@ -435,7 +435,7 @@ func TestPolicy(t *testing.T) {
 			func() bool { b, _ = p.Admin.BurnIn(ctx, good.UUID); return b.Seconds == 61 })
 		letPass(61)
 		r.ID = b.ID
-		p.OK(p.Enroll.ReportBurnIn(ctx, good.UUID, api.BusBurnInReport{Session: good.Session, Report: r}))
+		p.OK(p.Enroll.ReportTask(ctx, good.UUID, api.BusTaskReport{Session: good.Session, Report: r}))
 		p.OK(approve(good, ""))
 	})
 }

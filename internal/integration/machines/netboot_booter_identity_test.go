@@ -93,7 +93,7 @@ func TestBooterAffectsOnlyItsNetworks(t *testing.T) {
 			"its NIC":        announce(own.UUID, victim.MAC, own.Addr),
 			"its address":    announce(own.UUID, own.MAC, victim.Addr),
 			"survey":         far.enroll.Survey(ctx, victim.UUID, api.Survey{Session: victim.Session}),
-			"burn-in":        far.enroll.ReportBurnIn(ctx, victim.UUID, api.BusBurnInReport{Session: victim.Session}),
+			"burn-in":        far.enroll.ReportTask(ctx, victim.UUID, api.BusTaskReport{Session: victim.Session}),
 			"session change": far.enroll.SessionChanged(ctx, victim.UUID, api.SessionChange{Lost: victim.Session}),
 			"bundle":         ErrorOf(far.TakeBundle(ctx, victim.UUID, api.TakeRequest{Attempt: attempt, Session: victim.Session})),
 			"permit":         far.PermitSetup(ctx, victim.UUID, api.SetupPermitRequest{Permit: api.PermitWrite, MAC: victim.MAC}),

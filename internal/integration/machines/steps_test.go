@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/power"
@@ -13,7 +15,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var flashStep = api.Step{Name: "flash", TimeoutSeconds: 600, Reboot: true, Status: api.StepUnchecked}
+var flashStep = api.Step{Name: "flash", TimeoutSeconds: 600, Reboot: true}
 
 // announceStep announces the machine on the given connection, with an image that has flashStep.
 func announceStep(t testing.TB, s *Fixture, b Machine, now time.Time, session, bootKey string) api.Announced {
@@ -50,13 +52,13 @@ func newStepBench(t *testing.T, s *Fixture) *stepBench {
 func (b *stepBench) reportStep(r api.StepReport) {
 	b.Helper()
 	r.ID = b.id
-	relayed := api.BusBurnInReport{Session: b.session, Step: &r}
-	MustSucceed(b, b.s.At(b.now, BooterCaller).ReportBurnIn(b.Context(), b.machine.UUID, relayed))
+	relayed := api.BusTaskReport{Session: b.session, Step: &r}
+	MustSucceed(b, b.s.At(b.now, BooterCaller).ReportTask(b.Context(), b.machine.UUID, relayed))
 }
 
 func (b *stepBench) begin() {
 	b.Helper()
-	b.reportStep(api.StepReport{Phase: api.StepAwaitsRun, Disks: b.machine.Disks()})
+	b.reportStep(api.StepReport{Phase: api.StepAwaitsPermit, Disks: b.machine.Disks()})
 	b.wantRun(api.RunRunning, "")
 }
 
@@ -68,11 +70,11 @@ func (b *stepBench) wantRun(state api.StepRunState, detail string) api.StepRun {
 		b.Fatalf("the run is %s (%s), want %s (%s)", run.State, run.Detail, state, detail)
 	}
 	var got, want api.StepOrder
-	for _, order := range Must[api.BooterFeed](b)(b.s.Netboot.BooterFeed(b.Context(), BooterCaller, 0)).BurnIns {
+	for _, order := range Must[api.BooterFeed](b)(b.s.Netboot.BooterFeed(b.Context(), BooterCaller, 0)).Tasks {
 		got = order.Step
 	}
 	if state.IsOpen() {
-		want = api.StepOrder{Name: flashStep.Name, State: state, Boot: PublicKey}
+		want = api.StepOrder{Name: flashStep.Name, State: state, BootKey: PublicKey}
 	}
 	if got != want {
 		b.Fatalf("the booter has the order %+v, want %+v", got, want)
@@ -84,7 +86,7 @@ func TestStepWithRebootKeepsTheOutputOfBothBoots(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		b := newStepBench(t, s)
 		b.begin()
-		b.reportStep(api.StepReport{Phase: api.StepAwaitsBoot, Output: []string{"\x1b[1mstaged"}})
+		b.reportStep(api.StepReport{Phase: api.StepNeedsReboot, Output: []string{"\x1b[1mstaged"}})
 		b.wantRun(api.RunRebooting, "")
 
 		b.session = "s2"
@@ -107,17 +109,17 @@ func TestPendingStepIsCanceled(t *testing.T) {
 		"/dev/vdb has changed": func(b *stepBench) {
 			disks := b.machine.Disks()
 			disks[0].Contents = []api.Content{{Kind: "ext4"}}
-			b.reportStep(api.StepReport{Phase: api.StepAwaitsRun, Disks: disks})
+			b.reportStep(api.StepReport{Phase: api.StepAwaitsPermit, Disks: disks})
 		},
 		"restarted first": func(b *stepBench) {
 			b.session = "s2"
 			announceStep(b, b.s, b.machine, b.now, b.session, "another key")
-			b.reportStep(api.StepReport{Phase: api.StepAwaitsRun, Disks: b.machine.Disks()})
+			b.reportStep(api.StepReport{Phase: api.StepAwaitsPermit, Disks: b.machine.Disks()})
 		},
 		"upgrade muster-booter": func(b *stepBench) {
-			MustSucceed(b, b.s.At(b.now, BooterCaller).ReportBurnIn(b.Context(), b.machine.UUID, api.BusBurnInReport{Session: b.session}))
+			MustSucceed(b, b.s.At(b.now, BooterCaller).ReportTask(b.Context(), b.machine.UUID, api.BusTaskReport{Session: b.session}))
 		},
-		"in time": func(b *stepBench) { b.s.MustExpire(b, b.now.Add(api.BurnInSilence+flashStep.Timeout())) },
+		"in time": func(b *stepBench) { b.s.MustExpire(b, b.now.Add(api.BurnInSilence)) },
 		"back in time": func(b *stepBench) {
 			MustSucceed(b, ErrorOf(b.s.Recovery.EnterRecovery(b.Context(), b.now, api.SystemCaller, recovery.Evidence{Cause: "restored"})))
 		},
@@ -170,6 +172,49 @@ func TestForcedPowerCutInterruptsAStep(t *testing.T) {
 		MustSucceed(t, s.Power.ReleaseBMC(t.Context(), b.now, lease, power.PowerObservation{State: api.PowerOff, At: b.now}, ""))
 		b.wantRun(api.RunInterrupted, "power off was carried out")
 	})
+}
+
+func TestStepAppliesToTheDisksThatTheMachineHasNow(t *testing.T) {
+	s := NewFixture(t, SQLiteURL(t))
+	SetUpSite(t, s)
+	b := waiting(t, s, 1)
+	facts := Must[inventory.Facts](t)(inventory.Parse(b.machine.Sysinfo()))
+	facts.Disks = []api.Disk{{Path: "/dev/vdb", Model: "Volume 1"}}
+	facts.Steps = []api.Step{
+		{Name: "present", TimeoutSeconds: 60, Hardware: api.StepHardware{Disk: "Volume*"}},
+		{Name: "absent", TimeoutSeconds: 60, Hardware: api.StepHardware{Disk: "Flash*"}, Applies: true},
+	}
+	a := b.machine.Announcement("s1")
+	a.Sysinfo = facts.Sysinfo()
+	MustSucceed(t, ErrorOf(s.Registration.SaveAnnouncement(t.Context(), b.now, BooterCaller, a)))
+
+	offered := Must[api.MachineSteps](t)(b.admin().MachineSteps(t.Context(), b.machine.UUID))
+	got := map[string]bool{}
+	for _, step := range offered.Steps {
+		got[step.Name] = step.Applies
+	}
+	if diff := cmp.Diff(map[string]bool{"present": true, "absent": false}, got); diff != "" {
+		t.Errorf("other steps apply (-want +got):\n%s", diff)
+	}
+}
+
+func TestBooterThatRejectsAnImageWithStepsIsToldToUpgrade(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	digest := "sha256:" + strings.Repeat("a", 64)
+	// The error of version 0.1.0, which has dropped the manifest's list of steps.
+	rejection := "cannot stage image prepare: digest: the manifest specifies " + digest + ", but its content hashes to sha256:0"
+	for isCurrent, want := range map[bool]string{false: "upgrade muster-booter", true: rejection} {
+		p.OK(p.Booter.ReportBooter(t.Context(), api.BooterStatus{
+			Booter: "b1", SupportsVLANs: isCurrent, Errors: []string{rejection}, StagingErrors: map[string]string{digest: rejection},
+		}))
+		booter := MustCall(p, p.Admin.Booters)[0]
+		for _, got := range []string{booter.Errors[0], booter.StagingErrors[digest]} {
+			if !strings.Contains(got, want) {
+				t.Errorf("with a current booter: %t, the error is %q, want one with %q", isCurrent, got, want)
+			}
+		}
+	}
 }
 
 func TestOnlyAnAdminStartsAStep(t *testing.T) {

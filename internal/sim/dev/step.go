@@ -39,7 +39,7 @@ func ExampleSteps() []Step {
 	}, {
 		Step: api.Step{
 			Name: "raid1", Description: "Mirror the first two drives", TimeoutSeconds: 600,
-			Hardware: api.StepHardware{PCI: "1000:00e6"},
+			Hardware: api.StepHardware{PCI: "1000:00e6:1028:*"},
 		},
 		Check: checkVolume, Run: createVolume,
 	}}
@@ -100,7 +100,7 @@ func (m *machine) newStepRunner(ctx context.Context, burnIn *burnjob.Runner, log
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	c.Facts = m.hw.Facts(api.Build)
+	c.BootKey = m.hw.Facts(api.Build).PublicKey
 	return stepjob.NewRunner(ctx, c)
 }
 

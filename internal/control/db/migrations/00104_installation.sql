@@ -18,9 +18,9 @@ CREATE TABLE step_runs (
     server_uuid text NOT NULL,
     number      bigint NOT NULL, -- counts the machine's runs; only the newest can be open
     run_id      text NOT NULL,
-    step        text NOT NULL,   -- empty if only the checks run
+    step        text NOT NULL,
     state       text NOT NULL CHECK (state IN ('pending', 'running', 'rebooting', 'succeeded', 'failed', 'interrupted', 'canceled')),
-    boot_key    text NOT NULL,   -- api.StepOrder.Boot
+    boot_key    text NOT NULL,   -- api.StepOrder.BootKey
     deadline    bigint,          -- NULL once it has ended or is overdue
     document    text NOT NULL,   -- api.StepRun, without its output
     output      text NOT NULL,   -- store.StepOutput

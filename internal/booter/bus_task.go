@@ -13,22 +13,22 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// burnInTimeout limits one call of exchangeBurnIn. It covers the wait for the reply of a machine that
+// taskTimeout limits one call of exchangeTask. It covers the wait for the reply of a machine that
 // its hardware test (burn-in) keeps under full load, and passing that reply to the control plane.
-const burnInTimeout = 2 * time.Minute
+const taskTimeout = 2 * time.Minute
 
-// firstBurnInPause is the pause after a burn-in's first report. It is short, so that an operator
-// soon sees whether the tests have started. Later pauses double, up to BusBurnIn.ReportInterval.
-const firstBurnInPause = 500 * time.Millisecond
+// firstTaskPause is the pause after a task's first report. It is short, so that an operator
+// soon sees whether it has started. Later pauses double, up to BusTask.ReportInterval.
+const firstTaskPause = 500 * time.Millisecond
 
-// followBurnIns starts relayBurnIn for each connected machine for which the control plane currently
+// followTasks starts relayTask for each connected machine for which the control plane currently
 // orders a hardware test (burn-in) or an operator's step. It keeps doing so until ctx is canceled.
-func (b *Bus) followBurnIns(ctx context.Context) {
-	var relayed sync.Map // the IDs of the connections for which relayBurnIn is running
+func (b *Bus) followTasks(ctx context.Context) {
+	var relayed sync.Map // the IDs of the connections for which relayTask is running
 	ended := make(chan struct{}, 1)
 	for {
 		changed := b.o.Machines.Changed()
-		open := b.o.Machines.openBurnIns()
+		open := b.o.Machines.openTasks()
 		for session := range open {
 			c := b.findSession(session)
 			if c == nil {
@@ -36,7 +36,7 @@ func (b *Bus) followBurnIns(ctx context.Context) {
 			}
 			if _, running := relayed.LoadOrStore(session, true); !running {
 				b.work.Go(func() {
-					c.relayBurnIn(ctx)
+					c.relayTask(ctx)
 					relayed.Delete(session)
 					trySignal(ended)
 				})
@@ -52,18 +52,18 @@ func (b *Bus) followBurnIns(ctx context.Context) {
 	}
 }
 
-// relayBurnIn repeatedly sends the current burn-in order to the machine, and the machine's report to
-// the control plane. It returns after sending an empty order, which stops the burn-in. Each order
+// relayTask repeatedly sends the current order to the machine, and the machine's report to
+// the control plane. It returns after sending an empty order, which withdraws the task. Each order
 // and report holds the complete state, so a lost message or a restart needs no special handling.
-func (c *busConn) relayBurnIn(ctx context.Context) {
-	var last api.BusBurnIn
+func (c *busConn) relayTask(ctx context.Context) {
+	var last api.BusTask
 	for n := 0; ; n++ {
-		order := c.bus.o.Machines.openBurnIns()[c.session]
+		order := c.bus.o.Machines.openTasks()[c.session]
 		stepHasEnded := last.IsStep() && order.ID != last.ID
 		if order != last {
 			last, n = order, 0 // a new order starts again with the shortest pause
 		}
-		err := c.exchangeBurnIn(ctx, order)
+		err := c.exchangeTask(ctx, order)
 		if stepHasEnded {
 			c.announceAgain() // the control plane answers by asking for a survey of the disks
 		}
@@ -73,18 +73,18 @@ func (c *busConn) relayBurnIn(ctx context.Context) {
 		if err != nil {
 			c.bus.logRejection(c.source, c.uuid, c.mac, "cannot report on the machine's burn-in or step yet: "+err.Error())
 		}
-		if !c.awaitOtherOrder(ctx, order, backoff.Delay(firstBurnInPause, order.ReportInterval(), n)) {
+		if !c.awaitOtherOrder(ctx, order, backoff.Delay(firstTaskPause, order.ReportInterval(), n)) {
 			return
 		}
 	}
 }
 
-// awaitOtherOrder waits until the machine's burn-in order differs from the given one, or until the
+// awaitOtherOrder waits until the machine's order differs from the given one, or until the
 // given pause has elapsed. It returns false if the connection or ctx has ended.
-func (c *busConn) awaitOtherOrder(ctx context.Context, order api.BusBurnIn, pause time.Duration) bool {
+func (c *busConn) awaitOtherOrder(ctx context.Context, order api.BusTask, pause time.Duration) bool {
 	for due := time.After(pause); ; {
 		changed := c.bus.o.Machines.Changed()
-		if c.bus.o.Machines.openBurnIns()[c.session] != order {
+		if c.bus.o.Machines.openTasks()[c.session] != order {
 			return true
 		}
 		select {
@@ -99,29 +99,29 @@ func (c *busConn) awaitOtherOrder(ctx context.Context, order api.BusBurnIn, paus
 	}
 }
 
-// exchangeBurnIn sends a burn-in order to the machine, and passes its report to the control plane.
+// exchangeTask sends a task's order to the machine, and passes its report to the control plane.
 // If the machine's reply has no valid report, a burn-in is reported as done and a step as not answered, with
 // the reason in Problem.
-func (c *busConn) exchangeBurnIn(ctx context.Context, order api.BusBurnIn) error {
-	ctx, cancel := context.WithTimeout(ctx, burnInTimeout)
+func (c *busConn) exchangeTask(ctx context.Context, order api.BusTask) error {
+	ctx, cancel := context.WithTimeout(ctx, taskTimeout)
 	defer cancel()
-	reply, err := c.runScript(ctx, setup.BurnInScript, setup.BurnInEnv(order))
+	reply, err := c.runScript(ctx, setup.TaskScript, setup.TaskEnv(order))
 	if err != nil {
 		return err
 	}
 	if order.ID == "" {
-		return nil // the empty order stops the burn-in, so there is nothing to report
+		return nil // the empty order withdraws the task, so there is nothing to report
 	}
-	r := api.BusBurnInReport{Session: c.session}
+	r := api.BusTaskReport{Session: c.session}
 	if order.IsStep() {
 		r.Step = parseStepReport(order.ID, reply)
 	} else if err := parseReport(reply, &r.Report); err != nil {
 		r.Report = api.BurnInReport{ID: order.ID, Done: true, Problem: err.Error()}
 	}
-	return c.bus.o.Control.ReportBurnIn(ctx, c.uuid, r)
+	return c.bus.o.Control.ReportTask(ctx, c.uuid, r)
 }
 
-// parseReport decodes the reply to a setup.BurnInScript, and stores it through the given pointer.
+// parseReport decodes the reply to a setup.TaskScript, and stores it through the given pointer.
 func parseReport(reply busReply, into any) error {
 	if reply.Status != "0" {
 		return fmt.Errorf("the machine gave no report: %s (exit status %s)", setup.CutReason(toolout.Cause(reply.Stderr, 200)), reply.Status)
