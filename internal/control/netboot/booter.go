@@ -11,7 +11,6 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/images"
 	"muster.internal/internal/control/store"
-	"muster.internal/internal/domain/display"
 )
 
 var (
@@ -134,7 +133,6 @@ func (s booterScope) findInstalls() ([]api.Install, error) {
 func (op Operations) ReportBooter(ctx context.Context, b api.BooterStatus) error {
 	b.ClockSkewSeconds = int64(api.ClockSkew(b.Time, op.Now()) / time.Second)
 	b.Time = time.Time{}
-	explainRejectedManifests(&b)
 	return op.Write(ctx, "saving a booter's status", op.Now(), op.by, func(t *store.Tx) error {
 		// Accept the report even if the booter has used up its allowance of audit entries. That cannot
 		// flood the log: notices are left out while the allowance is spent, and every other entry
@@ -148,6 +146,9 @@ func (op Operations) ReportBooter(ctx context.Context, b api.BooterStatus) error
 		b.LastSeen, b.Networks = nil, nil // only the control plane sets these
 		b.SessionCount = len(b.Sessions)
 		b.Sessions = nil
+		if err := explainRejectedSteps(t, &b); err != nil {
+			return err
+		}
 		if err := auditOtherDHCPServers(t, b); err != nil {
 			return err
 		}
@@ -163,19 +164,27 @@ func (op Operations) ReportBooter(ctx context.Context, b api.BooterStatus) error
 	})
 }
 
-// explainRejectedManifests adds the cause to the errors of a booter of version 0.1.0, which also lacks VLANs. It
-// drops the fields of a manifest that it does not know, such as the steps, and then finds the digest wrong.
-func explainRejectedManifests(b *api.BooterStatus) {
+// explainRejectedSteps replaces the errors that a booter of version 0.1.0, which also lacks VLANs, reports for
+// images with steps. It drops the steps from the manifest, and can then only say that the digest is wrong.
+func explainRejectedSteps(from db.Querier, b *api.BooterStatus) error {
 	if b.SupportsVLANs {
-		return
+		return nil
 	}
 	for digest, text := range b.StagingErrors {
-		i := slices.Index(b.Errors, text)
-		if i >= 0 && strings.Contains(text, "but its content hashes to") {
-			b.Errors[i] = "this booter is too old to serve image " + display.ShortDigest(digest) + "; upgrade muster-booter"
-			b.StagingErrors[digest] = b.Errors[i]
+		image, _, err := store.FindImage(from, store.ImageByDigestQuery, digest)
+		if err != nil {
+			return err
+		}
+		if image.Build == nil || len(image.Build.Steps) == 0 {
+			continue
+		}
+		advice := "this booter is too old to serve image " + image.Name + ", which has steps; upgrade muster-booter"
+		b.StagingErrors[digest] = advice
+		if i := slices.Index(b.Errors, text); i >= 0 {
+			b.Errors[i] = advice
 		}
 	}
+	return nil
 }
 
 // auditOtherDHCPServers audits each competing DHCP server that was absent from the booter's

@@ -201,7 +201,10 @@ func TestStepAppliesToTheDisksThatTheMachineHasNow(t *testing.T) {
 func TestBooterThatRejectsAnImageWithStepsIsToldToUpgrade(t *testing.T) {
 	t.Parallel()
 	p := NewServer(t, "")
-	digest := "sha256:" + strings.Repeat("a", 64)
+	withSteps := api.Image{
+		Name: "prepare", Kind: api.LinuxImage, Variants: p.AddBootImage().Variants, Build: &api.ImageBuild{Steps: []string{"raid1"}},
+	}
+	digest := Must[api.Image](t)(p.Admin.AddImage(t.Context(), withSteps, false)).Digest
 	// The error of version 0.1.0, which has dropped the manifest's list of steps.
 	rejection := "cannot stage image prepare: digest: the manifest specifies " + digest + ", but its content hashes to sha256:0"
 	for isCurrent, want := range map[bool]string{false: "upgrade muster-booter", true: rejection} {
