@@ -20,7 +20,7 @@ SELECT server_uuid, setup_attempt, setup_session, bundle, setup_deadline, operat
 FROM registrations r LEFT JOIN images i ON i.digest = r.pi_digest AND i.kind = 'cloud'
 WHERE state = 'setting_up' ORDER BY server_uuid`)
 
-	busBurnInsQuery = db.Define("feed/burn-ins", `
+	busTasksQuery = db.Define("feed/burn-ins", `
 SELECT b.burn_in_id, b.seconds, '', '', '', r.session, r.server_uuid, r.session_booter
 FROM burn_ins b JOIN registrations r ON r.server_uuid = b.server_uuid
 WHERE b.node_id = '' AND b.deadline IS NOT NULL AND r.session <> ''
@@ -79,7 +79,7 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 		if f.Prefetch, err = images.FindRolloutImages(r); err != nil {
 			return err
 		}
-		if f.BurnIns, err = scope.findBurnIns(); err != nil {
+		if f.Tasks, err = scope.findTasks(); err != nil {
 			return err
 		}
 		f.Installs, err = scope.findInstalls()
@@ -88,19 +88,19 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 	return f, err
 }
 
-// findBurnIns returns the burn-ins and steps of the new machines that are not foreign.
-func (s booterScope) findBurnIns() ([]api.BusBurnIn, error) {
+// findTasks returns the burn-ins and steps of the new machines that are not foreign.
+func (s booterScope) findTasks() ([]api.BusTask, error) {
 	machines := map[string]scopedMachine{} // by the ID of the order
-	all, err := db.Collect(s.from, busBurnInsQuery, nil, func(scan db.Scan) (b api.BusBurnIn, err error) {
+	all, err := db.Collect(s.from, busTasksQuery, nil, func(scan db.Scan) (b api.BusTask, err error) {
 		var m scopedMachine
-		err = scan(&b.ID, &b.Seconds, &b.Step.Name, &b.Step.State, &b.Step.Boot, &b.Session, &m.uuid, &m.booter)
+		err = scan(&b.ID, &b.Seconds, &b.Step.Name, &b.Step.State, &b.Step.BootKey, &b.Session, &m.uuid, &m.booter)
 		machines[b.ID] = m
 		return b, err
 	})
 	if err != nil {
 		return nil, err
 	}
-	err = removeWhere(&all, func(b api.BusBurnIn) (bool, error) {
+	err = removeWhere(&all, func(b api.BusTask) (bool, error) {
 		return s.isForeignWork(machines[b.ID].uuid, machines[b.ID].booter)
 	})
 	return all, err
@@ -146,6 +146,9 @@ func (op Operations) ReportBooter(ctx context.Context, b api.BooterStatus) error
 		b.LastSeen, b.Networks = nil, nil // only the control plane sets these
 		b.SessionCount = len(b.Sessions)
 		b.Sessions = nil
+		if err := explainRejectedSteps(t, &b); err != nil {
+			return err
+		}
 		if err := auditOtherDHCPServers(t, b); err != nil {
 			return err
 		}
@@ -159,6 +162,29 @@ func (op Operations) ReportBooter(ctx context.Context, b api.BooterStatus) error
 		}
 		return t.UpdateOne(setStatusQuery, b.Booter, string(document), strings.Join(b.Addresses(), " "), t.Now)
 	})
+}
+
+// explainRejectedSteps replaces the errors that a booter of version 0.1.0, which also lacks VLANs, reports for
+// images with steps. It drops the steps from the manifest, and can then only say that the digest is wrong.
+func explainRejectedSteps(from db.Querier, b *api.BooterStatus) error {
+	if b.SupportsVLANs {
+		return nil
+	}
+	for digest, text := range b.StagingErrors {
+		image, _, err := store.FindImage(from, store.ImageByDigestQuery, digest)
+		if err != nil {
+			return err
+		}
+		if image.Build == nil || len(image.Build.Steps) == 0 {
+			continue
+		}
+		advice := "this booter is too old to serve image " + image.Name + ", which has steps; upgrade muster-booter"
+		b.StagingErrors[digest] = advice
+		if i := slices.Index(b.Errors, text); i >= 0 {
+			b.Errors[i] = advice
+		}
+	}
+	return nil
 }
 
 // auditOtherDHCPServers audits each competing DHCP server that was absent from the booter's
