@@ -297,6 +297,8 @@ type BooterStatus struct {
 	Networks []string `json:"networks,omitempty"`
 	// Version is the version of muster-booter.
 	Version string `json:"version,omitempty" maxLength:"256"`
+	// Capability is the booter's feature level. A booter of version 0.1.0 sends none.
+	Capability int `json:"capability,omitempty"`
 	// OtherAddresses are the booter's addresses on the further networks that it serves.
 	OtherAddresses []string `json:"other_addresses,omitempty" maxItems:"4096"`
 	// Offline is set while the booter has no working interface and address, and so serves no
@@ -309,10 +311,6 @@ type BooterStatus struct {
 	Proxy bool `json:"proxy,omitempty"`
 	// SignedLoaders is set if the booter has shim and GRUB for x64, which Secure Boot requires.
 	SignedLoaders bool `json:"signed_loaders,omitempty"`
-	// SupportsVLANs is set if the booter acts on AdminNetwork.VLAN. A booter of version 0.1.0 ignores it.
-	SupportsVLANs bool `json:"supports_vlans,omitempty"`
-	// VLANMismatches has, for each network, the latest machine that was refused for its tag in the last hour.
-	VLANMismatches []VLANMismatch `json:"vlan_mismatches,omitempty" maxItems:"4096"`
 	// Run identifies this booter process. Sessions lists the IDs of the connections that new machines
 	// had open to the process when it had applied the change feed up to Seq. A connection that is not
 	// listed, or that belongs to an earlier process, has ended. Operators are shown only the number
@@ -333,6 +331,15 @@ type BooterStatus struct {
 	ClockSkewSeconds int64     `json:"clock_skew_seconds,omitempty"`
 }
 
+// The lowest Capability of a booter that has each feature.
+const (
+	// VLANCapability is needed for AdminNetwork.VLAN, which an older booter ignores.
+	VLANCapability = 15
+	// ImageNeedsCapability is needed for a manifest that has ImageSystem.X86Level or ImageSystem.MemoryMiB. An
+	// older booter drops those fields, and then finds the manifest's digest wrong.
+	ImageNeedsCapability = 15
+)
+
 // MaxBooterErrors is the maximum length of BooterStatus.Errors.
 const MaxBooterErrors = 64
 
@@ -344,20 +351,33 @@ func (b *BooterStatus) Addresses() []string {
 	return append([]string{b.Address}, b.OtherAddresses...)
 }
 
-// IsProxied reports whether the site's DHCP server assigns the addresses of the named network, because
-// every booter that serves it is a proxy. It returns false if no booter serves it.
-func IsProxied(booters []BooterStatus, network string) bool {
-	isServed := false
+// An AddressSource says who gives the machines of a network their addresses.
+type AddressSource int
+
+// The values of AddressSource.
+const (
+	UnknownSource AddressSource = iota // no booter of the network has reported, or only some are proxies
+	FromBooters                        // booters give each NIC its reserved address
+	FromSiteDHCP                       // the booters are proxies, so the reserved addresses are not used
+)
+
+// AddressSources returns the AddressSource of each network that one of the booters serves, by its name.
+func AddressSources(booters []BooterStatus) map[string]AddressSource {
+	sources := map[string]AddressSource{}
 	for i := range booters {
-		if !slices.Contains(booters[i].Networks, network) {
-			continue
+		source := FromBooters
+		if booters[i].Proxy {
+			source = FromSiteDHCP
 		}
-		if !booters[i].Proxy {
-			return false
+		for _, name := range booters[i].Networks {
+			if other, isKnown := sources[name]; isKnown && other != source {
+				sources[name] = UnknownSource
+			} else {
+				sources[name] = source
+			}
 		}
-		isServed = true
 	}
-	return isServed
+	return sources
 }
 
 // IsElsewhere reports whether a booter has no part in booting a machine. The first argument lists the
@@ -408,13 +428,6 @@ type LoopingMachine struct {
 	Stage string    `json:"stage"` // loader, start or script
 	Count int       `json:"count"`
 	Until time.Time `json:"until"` // when serving resumes
-}
-
-// A VLANMismatch is a machine whose firmware boots with another VLAN tag than its network names.
-type VLANMismatch struct {
-	MAC     string `json:"mac"`
-	Network string `json:"network"`
-	VLAN    int    `json:"vlan"` // the tag that the machine's iPXE has reported
 }
 
 // An Announcement is the description of itself (sysinfo) that a new machine without credentials has

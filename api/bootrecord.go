@@ -136,8 +136,8 @@ type BootRecord struct {
 	// Erase is set while the NIC is served the enrollment image so that its machine can be erased.
 	// This applies whatever State is.
 	Erase bool `json:"erase,omitempty"`
-	// Proxied is set if the site's DHCP server assigns the NIC's address, so that Address is not used. Only
-	// the operations that list or show boot records set it.
+	// Proxied is set if the site's DHCP server assigns the NIC's address, so that Address is not used. Booters
+	// are not sent this field.
 	Proxied bool `json:"proxied,omitempty"`
 	// Mirror tells booters that the machine's cloud image is on a mirror, so that it may boot from another
 	// disk than the first. A booter of version 0.1.0 ignores it.
@@ -197,4 +197,13 @@ type BootChange struct {
 	// see ExpectSeq. Networking is replaced as a whole, so a caller that edits one of its fields should
 	// set Seq, or it may overwrite a concurrent change to another field.
 	Seq int64 `json:"seq,omitempty"`
+}
+
+// AssignedAddress returns the address that booters give the NIC, or "" if they give it none. Use it in place of
+// Address for anything but the reservation itself: another machine may have an unused reservation.
+func (r *BootRecord) AssignedAddress() string {
+	if r.Proxied {
+		return ""
+	}
+	return r.Address
 }

@@ -3,6 +3,8 @@ package api
 import (
 	"context"
 	"encoding/json"
+	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api/resource"
@@ -109,6 +111,25 @@ type Profile struct {
 	// Addresses has the machine's routable IPv4 addresses, such as 192.0.2.7/24. An agent of version 0.1.0
 	// reports none.
 	Addresses []string `json:"addresses,omitempty" maxItems:"64"`
+}
+
+// Lists reports whether the agent has said that its machine has the IP address. p may be nil.
+func (p *Profile) Lists(address string) bool {
+	if p == nil || address == "" {
+		return false
+	}
+	isOwn := func(prefix string) bool { return strings.HasPrefix(prefix, address+"/") }
+	return address == p.Facts["address"] || slices.ContainsFunc(p.Addresses, isOwn)
+}
+
+// Lacks reports whether the agent has said that its machine does not have the IP address. Only a profile with
+// Addresses says that, and only of an IPv4 address. p may be nil.
+func (p *Profile) Lacks(address string) bool {
+	if p == nil || len(p.Addresses) == 0 {
+		return false
+	}
+	isIPv6 := strings.Contains(address, ":")
+	return !isIPv6 && !p.Lists(address)
 }
 
 // MaxProfileAddresses limits Profile.Addresses.

@@ -106,7 +106,6 @@ type Booter struct {
 
 	network        atomic.Pointer[hostNetwork]
 	refusals       refusals
-	vlanMismatches vlanMismatches
 	ports          Ports                // constant after Listen
 	sockets        map[endpoint]*socket // used by Listen, and then only by followNetwork
 	loggedProblems []problem            // used only by followNetwork

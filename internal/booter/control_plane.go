@@ -254,13 +254,12 @@ func (b *Booter) reportShutdown() {
 // (Sessions). It reads the change feed position before that list. A connection that the feed
 // announced up to that position is therefore missing from the list only if it has really ended.
 func (b *Booter) status() api.BooterStatus {
-	s := api.BooterStatus{Booter: b.cfg.Name, Version: api.Build, Seq: b.dir.Seq(), Time: b.now().UTC(),
+	s := api.BooterStatus{Booter: b.cfg.Name, Version: api.Build, Capability: api.Capability, Seq: b.dir.Seq(), Time: b.now().UTC(),
 		Counters: b.Counters(), Proxy: b.cfg.Proxy, OtherServers: b.otherServers.list(), Loops: b.loopingMachines()}
 	if b.cfg.SavedCA != nil {
 		s.CA = b.cfg.SavedCA()
 	}
 	s.SignedLoaders = boot.HasSignedChain(b.loaders.has)
-	s.SupportsVLANs, s.VLANMismatches = true, b.vlanMismatches.list(b.now())
 	n := b.network.Load()
 	s.Address, s.OtherAddresses = n.reported()
 	s.Offline = n.offline

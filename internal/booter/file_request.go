@@ -154,20 +154,6 @@ func (q *fileRequest) setIdentity(rec *api.BootRecord, uuid, serviceTag string) 
 	}
 }
 
-// noteVLAN keeps the booter's list of VLAN mismatches up to date, given the decision on a boot script.
-func (q *fileRequest) noteVLAN(d *boot.Decision) {
-	if !q.fromMachine {
-		return
-	}
-	mismatch := api.VLANMismatch{MAC: q.mac.String(), Network: q.machine.NetworkName(q.policy), VLAN: q.vlan}
-	switch {
-	case d.Reason == boot.OtherVLAN:
-		q.b.vlanMismatches.record(mismatch, q.b.now())
-	case d.Serve:
-		q.b.vlanMismatches.forget(mismatch)
-	}
-}
-
 // escapeText shortens untrusted text and escapes all but printable ASCII, so that a stray
 // byte in a file name can be seen.
 func escapeText(s string) string {

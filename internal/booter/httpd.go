@@ -246,7 +246,6 @@ func (b *Booter) serveScript(w http.ResponseWriter, r *http.Request, q *fileRequ
 	}
 	q.reached(boot.Script)
 	d, rec := q.decide(boot.Script)
-	q.noteVLAN(&d)
 	// Pass the firmware's UUID and serial number on to the control plane, whose boot policy may admit
 	// the machine because of them.
 	if tag := asked.serviceTag; tag != "" || d.Reason == boot.AwaitingUUID {

@@ -305,7 +305,7 @@ func printBootState(a *cmdutil.App, r api.BootRecord) error {
 	if r.Address == "" {
 		return a.PrintResultf(r, "%s %s", r.MAC, r.State)
 	}
-	return a.PrintResultf(r, "%s %s, address %s", r.MAC, r.State, r.Address)
+	return a.PrintResultf(r, "%s %s, address %s", r.MAC, r.State, display.BootAddress(r, r.Address))
 }
 
 var bootRecordFinder = cmdutil.Finder{BySelector: bootRecordTargets}
@@ -326,7 +326,7 @@ func bootRecordTargets(ctx context.Context, f cmdutil.Fleet, selector string) (t
 		titles[m.ServerUUID] = find.Title(m)
 	}
 	for _, r := range rs {
-		ts = append(ts, cmdutil.Target{ID: r.MAC, Name: cmp.Or(titles[r.ServerUUID], r.Address, r.MAC)})
+		ts = append(ts, cmdutil.Target{ID: r.MAC, Name: cmp.Or(titles[r.ServerUUID], r.AssignedAddress(), r.MAC)})
 	}
 	return ts, nil
 }

@@ -110,7 +110,7 @@ func CompleteNICs(ctx context.Context, f Fleet, request CompletionRequest) ([]st
 	var words []string
 	for _, r := range rs {
 		if accepted == nil || accepted[string(r.State)] {
-			words = append(words, r.MAC+"\t"+strings.TrimSpace(r.Address+" "+string(r.State)))
+			words = append(words, r.MAC+"\t"+strings.TrimSpace(r.AssignedAddress()+" "+string(r.State)))
 		}
 	}
 	return words, err

@@ -27,8 +27,7 @@ func ResolveNIC(ctx context.Context, f api.Fleet, ref string, anyBound bool) (st
 		return "", err
 	}
 	for _, r := range recs {
-		// Beside another DHCP server, the reserved address is unused, and another machine may have it.
-		if r.Address == ref && !r.Proxied {
+		if r.AssignedAddress() == ref {
 			return r.MAC, nil
 		}
 	}

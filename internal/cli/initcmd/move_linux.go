@@ -150,10 +150,7 @@ func (s *setup) renumberSteps() (steps []step) {
 		steps = append(steps, step{title: "make the new address the boot network's gateway or resolver", do: s.setRoles})
 	}
 	if len(s.nics) > 0 {
-		steps = append(steps, step{title: "give " + api.Count(len(s.nics), "NIC") + " new network settings for their next boot", do: s.setNICs})
-	}
-	if s.oldNetwork != "" {
-		steps = append(steps, step{title: "remove the network " + s.oldNetwork + ", which this server has left", do: s.removeOldNetwork})
+		steps = append(steps, step{title: "give " + api.Count(len(s.nics), "NIC") + " the new gateway or resolver for their next boot", do: s.setNICs})
 	}
 	if s.booterNetworks != nil {
 		steps = append(steps, step{title: "let the booter serve the network " + s.network.Name, do: s.setBooterNetworks})
@@ -178,20 +175,12 @@ func (s *setup) setNICs(ctx context.Context) error {
 		if !changes {
 			continue
 		}
-		// With Seq, the change fails if the NIC's machine has become a node since the plan was made.
+		// With Seq, the change fails if an operator has changed the record since the plan was made.
 		if _, err := f.SetBootRecord(ctx, r.MAC, api.BootChange{Networking: &n, Seq: api.ExpectSeq(r.Seq)}); err != nil {
 			return fmt.Errorf("NIC %s: %w", r.MAC, err)
 		}
 	}
 	return nil
-}
-
-func (s *setup) removeOldNetwork(ctx context.Context) error {
-	return s.editPolicy(ctx, func(_ cmdutil.Fleet, p *api.BootPolicy) (bool, error) {
-		before := len(p.Networks)
-		p.Networks = slices.DeleteFunc(p.Networks, func(n api.AdminNetwork) bool { return n.Name == s.oldNetwork })
-		return len(p.Networks) < before, nil
-	})
 }
 
 func (s *setup) setBooterNetworks(ctx context.Context) error {

@@ -92,7 +92,7 @@ type plan struct {
 	partial bool
 	move    move
 	renumbering
-	nodeAdvice advice // what the operator must do for the nodes of a network that this server has left
+	nicAdvice advice // what the operator must do for the NICs of a network that this server has left
 
 	network    api.AdminNetwork
 	sshKeys    []string
@@ -309,9 +309,7 @@ func (p *plan) decidePolicy(o options, f facts) error {
 	}
 
 	p.addNetwork = len(next.Networks) > len(policy.Networks)
-	if err := p.decideRenumbering(o, f, next); err != nil {
-		return err
-	}
+	p.decideRenumbering(o, f, next)
 	if p.addImage {
 		p.checkMirrors(f)
 	}

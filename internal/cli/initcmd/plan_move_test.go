@@ -103,48 +103,40 @@ func TestStoppedMusterdIsStartedBeforeAMove(t *testing.T) {
 }
 
 // renumbered returns the facts of a server after its move to 10.88.0.1/24, with one NIC in the old network.
-func renumbered(t *testing.T, state api.BootState) facts {
+func renumbered(t *testing.T) facts {
 	f := movedTo(t, "10.88.0.1/24")
 	f.files[controlEnv] = controlFlags + "=--listen :8443 --name 10.88.0.1 --name 10.77.0.1"
 	f.silent, f.booterName = nil, "boot1"
 	f.booters = []api.BooterStatus{{Booter: "boot1", Networks: []string{"net-10-77-0-0"}}}
 	f.records = []api.BootRecord{{
-		MAC: "52:54:00:77:00:01", State: state, Network: "net-10-77-0-0", Address: "10.77.0.100",
+		MAC: "52:54:00:77:00:01", State: api.Enrolled, Network: "net-10-77-0-0", Address: "10.77.0.100",
 		Networking: &api.Networking{Address: "10.77.0.100/24", Gateway: "10.77.0.254"},
 	}}
 	return f
 }
 
-func TestRenumbering(t *testing.T) {
-	const mac = "52:54:00:77:00:01"
-	keepsBoth := renumbering{nics: map[string]api.Networking{}, booterNetworks: []string{"net-10-88-0-0", "net-10-77-0-0"}}
-	for name, c := range map[string]struct {
-		facts facts
-		want  renumbering
-	}{
-		"a waiting machine moves": {renumbered(t, api.Enrolling), renumbering{
-			nics:       map[string]api.Networking{mac: {Address: "10.88.0.100/24", Resolvers: []string{"10.77.0.254"}}},
-			oldNetwork: "net-10-77-0-0", booterNetworks: []string{"net-10-88-0-0"},
-		}},
-		"a node keeps its address and its network": {renumbered(t, api.Enrolled), keepsBoth},
-		"another booter serves the old network": {edit(renumbered(t, api.Enrolling), func(f *facts) {
-			f.booters = append(f.booters, api.BooterStatus{Booter: "boot2", Networks: []string{"net-10-77-0-0"}})
-		}), keepsBoth},
-		"the old network may be behind a relay": {edit(renumbered(t, api.Enrolling), func(f *facts) {
-			f.files[controlEnv] = controlFlags + "=--listen :8443 --name 10.88.0.1"
-		}), keepsBoth},
-	} {
-		t.Run(name, func(t *testing.T) {
-			got := mustDecide(t, options{iface: "eno2"}, c.facts).renumbering
-			if diff := cmp.Diff(c.want, got, cmp.AllowUnexported(renumbering{})); diff != "" {
-				t.Errorf("decide plans another renumbering (-want +got):\n%s", diff)
-			}
-		})
+func TestBooterServesTheNewSubnetAndNICsKeepTheirAddresses(t *testing.T) {
+	p := mustDecide(t, options{iface: "eno2"}, renumbered(t))
+	want := renumbering{nics: map[string]api.Networking{}, booterNetworks: []string{"net-10-88-0-0", "net-10-77-0-0"}}
+	if diff := cmp.Diff(want, p.renumbering, cmp.AllowUnexported(renumbering{})); diff != "" {
+		t.Errorf("decide plans another renumbering (-want +got):\n%s", diff)
+	}
+	if got, want := strings.Join(p.nicAdvice.steps, "\n"), "muster boot set NIC --address ADDRESS/24"; !strings.Contains(got, want) {
+		t.Errorf("the advice is %q, want it to contain %q", got, want)
+	}
+}
+
+func TestNewNetworkTakesNoTagFromOneBehindARelay(t *testing.T) {
+	f := renumbered(t)
+	f.files[controlEnv] = controlFlags + "=--listen :8443 --name 10.88.0.1"
+	f.policy.Networks[0].VLAN = 100
+	if got := mustDecide(t, options{iface: "eno2"}, f).network.VLAN; got != 0 {
+		t.Errorf("the new network has the VLAN tag %d, want none", got)
 	}
 }
 
 func TestRenumberedNetworkKeepsItsVLAN(t *testing.T) {
-	f := renumbered(t, api.Enrolling)
+	f := renumbered(t)
 	f.policy.Networks[0].VLAN = 100
 	if got := mustDecide(t, options{iface: "eno2"}, f).network.VLAN; got != 100 {
 		t.Errorf("the new network has the VLAN tag %d, want 100", got)
@@ -152,7 +144,7 @@ func TestRenumberedNetworkKeepsItsVLAN(t *testing.T) {
 }
 
 func TestServerStaysTheGateway(t *testing.T) {
-	f := renumbered(t, api.Enrolled)
+	f := renumbered(t)
 	f.addresses, f.own = prefixes("10.77.0.3/24"), addresses("10.77.0.3")
 	f.policy.Networks[0].Gateway, f.records[0].Networking.Gateway = "10.77.0.1", "10.77.0.1"
 	f.records[0].Networking.Resolvers = []string{"10.77.0.1", "9.9.9.9"}

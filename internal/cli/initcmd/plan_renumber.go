@@ -9,15 +9,13 @@ import (
 	"muster.internal/api"
 )
 
-// A renumbering repairs the boot policy and the boot records after this server's address has changed. Its
-// zero value changes nothing.
+// A renumbering repairs the boot policy and the boot records after this server's address has changed. It gives no
+// NIC another address, because init cannot tell which machines have moved with the server. Its zero value changes nothing.
 type renumbering struct {
 	// newRoles is set if the boot network names a lost address as its gateway or resolver.
 	newRoles bool
-	// nics holds the new settings of the boot records that change, by MAC address.
+	// nics holds the new settings of the boot records that do so too, by MAC address.
 	nics map[string]api.Networking
-	// oldNetwork names the network to remove, because this server has left it and no node has an address in it.
-	oldNetwork string
 	// booterNetworks are the networks that the booter will serve, or nil to keep those that it has.
 	booterNetworks []string
 }
@@ -52,7 +50,7 @@ func policyWithNewRoles(policy api.BootPolicy, lost []netip.Addr, address netip.
 
 // decideRenumbering plans the changes to the boot records and to an existing booter's networks. policy is
 // the boot policy as it will be, with p.network.
-func (p *plan) decideRenumbering(o options, f facts, policy api.BootPolicy) error {
+func (p *plan) decideRenumbering(o options, f facts, policy api.BootPolicy) {
 	p.nics = map[string]api.Networking{}
 	for _, r := range f.records {
 		if r.Network != p.network.Name || r.Networking == nil {
@@ -71,93 +69,39 @@ func (p *plan) decideRenumbering(o options, f facts, policy api.BootPolicy) erro
 
 	own := slices.IndexFunc(f.booters, func(b api.BooterStatus) bool { return b.Booter == f.booterName })
 	if own < 0 {
-		return nil // the booter has yet to join, and gets its networks then
+		return // the booter has yet to join, and gets its networks then
 	}
 	served := f.booters[own].Networks
 	isServed := func(name string) bool { return slices.Contains(served, name) }
 	if slices.ContainsFunc(networksAt(policy, f.addresses), isServed) {
-		return nil
+		return
 	}
-	p.booterNetworks = []string{p.network.Name}
+	p.booterNetworks = append([]string{p.network.Name}, served...)
 	for _, n := range policy.Networks {
-		if !isServed(n.Name) {
-			continue
-		}
-		if !f.wasOnInterface(n) {
-			p.warn("the booter still serves the network %s; if its machines are now on %s, move each with muster boot set NIC --address",
-				n.Name, o.iface)
-		} else if err := p.leaveNetwork(n, f.records); err != nil {
-			return err
-		}
-		if n.Name != p.oldNetwork {
-			p.booterNetworks = append(p.booterNetworks, n.Name)
+		if p.addNetwork && isServed(n.Name) && f.hadAddressIn(n) {
+			p.network.VLAN = n.VLAN // the link is the same, so its machines still need their tag
 		}
 	}
-	return nil
+	if len(served) == 0 {
+		return
+	}
+	p.nicAdvice = advice{
+		warning: fmt.Sprintf("known machines keep their addresses in %s, and cannot boot in %s until they have one there",
+			strings.Join(served, " and "), p.network.Prefix),
+		steps: []string{
+			"find those that are now on " + o.iface + " with muster boot ls",
+			fmt.Sprintf("give each a free address with muster boot set NIC --address ADDRESS/%d, and restart it", p.address.Bits()),
+			"remove a network that is no longer used with muster boot policy set --rm-network NAME",
+		},
+	}
+	p.warn("%s", p.nicAdvice.warning)
 }
 
-// wasOnInterface reports whether a network that the booter serves is known to have been the network of its
-// interface, and to have no other booter. Otherwise it may still be in use, behind a DHCP relay or another booter.
-func (f facts) wasOnInterface(n api.AdminNetwork) bool {
-	servesToo := func(b api.BooterStatus) bool { return b.Booter != f.booterName && slices.Contains(b.Networks, n.Name) }
-	if slices.ContainsFunc(f.booters, servesToo) {
-		return false
-	}
-	if n.Gateway == "" {
-		return true // without a gateway, its machines can reach a booter only on their own link
-	}
-	// A move has left the server's earlier addresses among musterd's flags, as names for its certificate.
-	prefix, _ := netip.ParsePrefix(n.Prefix) // an invalid prefix contains nothing
+// hadAddressIn reports whether this server has lost an address in a network. A move leaves the earlier
+// addresses among musterd's flags, as names for its certificate.
+func (f facts) hadAddressIn(n api.AdminNetwork) bool {
 	return slices.ContainsFunc(strings.Fields(envVariable(f.files[controlEnv], controlFlags)), func(word string) bool {
-		address, isForeign := f.foreignAddress(word)
-		return isForeign && prefix.Contains(address)
+		_, isForeign := f.foreignAddress(word)
+		return isForeign && n.Contains(word)
 	})
-}
-
-// leaveNetwork plans to move the NICs of the network old to p.network, and then to remove old. Nodes stay,
-// and keep old in the policy: their peers would be told the new addresses before the nodes have them.
-func (p *plan) leaveNetwork(old api.AdminNetwork, records []api.BootRecord) error {
-	if p.addNetwork {
-		p.network.VLAN = old.VLAN // the link is the same, so its machines still need their tag
-	}
-	taken := map[string]bool{p.network.Gateway: true, p.address.Addr().String(): true}
-	for _, r := range records {
-		taken[r.Address] = true
-	}
-	next, last := netip.MustParseAddr(p.network.Start), netip.MustParseAddr(p.network.End)
-	nodes := 0
-	for _, r := range records {
-		if r.Network != old.Name || r.Networking == nil {
-			continue
-		}
-		if r.State == api.Enrolled {
-			nodes++
-			continue
-		}
-		for taken[next.String()] {
-			next = next.Next()
-		}
-		if last.Less(next) {
-			return fmt.Errorf("the range from %s to %s is too small for the NICs of network %s; choose a larger one with --range",
-				p.network.Start, p.network.End, old.Name)
-		}
-		taken[next.String()] = true
-		p.nics[r.MAC] = api.Networking{
-			Address: netip.PrefixFrom(next, p.address.Bits()).String(),
-			Gateway: p.network.Gateway, Resolvers: p.network.Resolvers, Hostname: r.Networking.Hostname,
-		}
-	}
-	if nodes > 0 {
-		p.nodeAdvice = advice{
-			warning: fmt.Sprintf("the network %s stays in the boot policy, because it has the addresses of %s", old.Name, api.Count(nodes, "node")),
-			steps: []string{
-				"give each node that is now in " + p.network.Prefix + " an address there with muster boot set NODE --address, and restart it",
-				"then remove the old network: muster boot policy set --rm-network " + old.Name,
-			},
-		}
-		p.warn("%s", p.nodeAdvice.warning)
-	} else if p.oldNetwork == "" {
-		p.oldNetwork = old.Name
-	}
-	return nil
 }

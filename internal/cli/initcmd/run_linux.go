@@ -98,7 +98,7 @@ func run(a *cmdutil.App, c *cobra.Command, o options) error {
 		if len(o.lost) > 0 {
 			s.printAdvice(moveAdvice(o.lost[0], controlURL(s.facts.files[controlEnv]), s.address, s.facts.device))
 		}
-		s.printAdvice(s.nodeAdvice)
+		s.printAdvice(s.nicAdvice)
 		return s.printResult()
 	}
 }

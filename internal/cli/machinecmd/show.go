@@ -207,7 +207,7 @@ func recordFields(a *cmdutil.App, v wholeMachine) []any {
 	r, m := cmdutil.OrZero(v.RegistrationRecord), cmdutil.OrZero(v.Identity)
 	var boots []string
 	for _, b := range v.BootRecords {
-		addresses := cmdutil.Plain(strings.TrimRight(" "+b.MAC+" "+b.Address, " "))
+		addresses := cmdutil.Plain(strings.TrimRight(" "+b.MAC+" "+b.AssignedAddress(), " "))
 		boots = append(boots, string(a.Cell(describeBoot(a, b))+addresses))
 	}
 	fields := []any{"machine id", m.ID, "boot", cmdutil.Styled(strings.Join(boots, ", ")), "registration", r.State,

@@ -366,6 +366,9 @@ func (s *Service) LoadOwned(ctx context.Context, nodeID string) (api.NodeOwned, 
 // records finished disk replacements, and updates the conditions of the node's disks from the state of
 // its storage pool.
 func (op Operations) LinkProfile(ctx context.Context, p api.Profile) error {
+	if err := op.releaseVacatedAddresses(ctx, &p); err != nil {
+		return err
+	}
 	return op.saveMirror(ctx, op.Now(), op.by, store.ProfileMirror, p, func(t *store.Tx, _ mirror, _ *mirror) error {
 		pool := hardware.PoolFromProfile(p)
 		if err := finishDiskReplacements(t, op.by.NodeID, pool); err != nil {
@@ -382,6 +385,23 @@ func (op Operations) LinkProfile(ctx context.Context, p api.Profile) error {
 			return nil // the node has left the fleet, or the profile describes no pool
 		}
 		return t.ReportConditions(uuid, conditions)
+	})
+}
+
+// releaseVacatedAddresses ends the holds on the old addresses that the calling node has left. It also looks at a
+// profile that has not changed, because an operator may have replaced an address that the node never took.
+func (op Operations) releaseVacatedAddresses(ctx context.Context, p *api.Profile) error {
+	vacated, err := db.Load(ctx, op.Read, "reading a node's old addresses", func(r *db.ReadTx) ([]store.ReplacedAddress, error) {
+		return store.FindVacatedAddresses(r, op.by.NodeID, p)
+	})
+	if err != nil {
+		return err
+	}
+	if len(vacated) == 0 {
+		return nil
+	}
+	return op.Write(ctx, "releasing a node's old addresses", op.Now(), op.by, func(t *store.Tx) error {
+		return t.ReleaseVacatedAddresses(op.by.NodeID, p)
 	})
 }
 

@@ -9,8 +9,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/blob"
-	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/status"
 	"muster.internal/internal/image"
@@ -28,10 +26,6 @@ func (s *Service) checkBooters(ctx context.Context) (api.DoctorCheck, error) {
 		return warningCheck("see muster admin recovery show", "unknown, because booters cannot report in recovery mode"), nil
 	}
 	needed, err := s.images.BootImages(ctx)
-	if err != nil {
-		return api.DoctorCheck{}, err
-	}
-	policy, err := db.Load(ctx, s.Read, "reading the boot policy", func(r *db.ReadTx) (api.BootPolicy, error) { return store.FindBootPolicy(r) })
 	if err != nil {
 		return api.DoctorCheck{}, err
 	}
@@ -61,7 +55,6 @@ func (s *Service) checkBooters(ctx context.Context) (api.DoctorCheck, error) {
 			findings = append(findings, warningCheck("wait for the download, or check the booter's log",
 				"booter %s cannot serve %s yet", b.Booter, api.Count(missingImages, "image")))
 		}
-		findings = append(findings, vlanFindings(&b, policy.Networks)...)
 		if len(b.ConflictingServers()) > 0 {
 			findings = append(findings, warningCheck("find it with muster boot booter ls, and disable it or run the booter with --proxy",
 				"another DHCP server answers next to booter %s", b.Booter))
@@ -70,7 +63,7 @@ func (s *Service) checkBooters(ctx context.Context) (api.DoctorCheck, error) {
 	return summarize(findings, okCheck("%d running, with every image in use", len(booters))), nil
 }
 
-// checkImages reports images that lack files, and images that are in use but have no manifest or cannot use their VLAN.
+// checkImages reports images that lack files, and images that are in use but have no manifest.
 func (s *Service) checkImages(ctx context.Context) (api.DoctorCheck, error) {
 	// An image gets its files first, then its manifest, and is used last. Reading in the reverse order
 	// ensures that an image which is being added right now does not look incomplete.
@@ -89,12 +82,9 @@ func (s *Service) checkImages(ctx context.Context) (api.DoctorCheck, error) {
 	} else if err != nil {
 		return api.DoctorCheck{}, err
 	}
+	var findings []api.DoctorCheck
 	inUse := len(needed)
 	slices.SortFunc(manifests, func(a, b api.Image) int { return cmp.Compare(a.Name, b.Name) })
-	findings, err := s.checkImagesOnVLANs(ctx, manifests)
-	if err != nil {
-		return api.DoctorCheck{}, err
-	}
 	for _, i := range manifests {
 		missing := 0
 		for _, f := range image.Files(i) {

@@ -52,6 +52,24 @@ func FindState(from db.Querier, signer *checkpoint.Signer) (st State, err error)
 	return st, nil
 }
 
+// FindTimeSinceRecovery returns how long ago the latest recovery ended. The result is 0 during a recovery, and nil if
+// there has never been one.
+func FindTimeSinceRecovery(from db.Querier, now time.Time) (*time.Duration, error) {
+	var st State
+	found, err := from.Get(getRecoveryQuery, nil, new(string), db.Fields(&st))
+	if err != nil {
+		return nil, err
+	}
+	if !found {
+		return nil, nil
+	}
+	if st.Active {
+		return new(time.Duration(0)), nil
+	}
+	resumed, _ := checkpoint.Parse(st.Resumed) // without a checkpoint, the recovery counts as long past
+	return new(now.Sub(resumed.At)), nil
+}
+
 // readState returns the state of recovery mode.
 func (h *Cache) readState(ctx context.Context) (State, error) {
 	return db.Load(ctx, h.store.Read, "reading the recovery state", func(r *db.ReadTx) (State, error) {

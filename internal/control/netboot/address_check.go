@@ -74,8 +74,8 @@ func checkHold(from db.Querier, now time.Time, h store.AddressHold, user Address
 		return api.Problemf(api.CodeConflict,
 			"%s is reserved for NIC %s; choose another, or free it with muster boot set %[2]s --address OTHER", h.Address, h.Holder)
 	case store.AddressReplaced:
-		return api.Problemf(api.CodeConflict, "%s is the old address of NIC %s, whose machine keeps it until it boots again; "+
-			"choose another, or reboot that machine; if it is gone for good, run muster boot disable %[2]s", h.Address, h.Holder)
+		return api.Problemf(api.CodeConflict, "%s is the old address of NIC %s, whose machine may still have it; choose another, "+
+			"or wait until that machine has booted as a node; if it is off, run muster boot disable %[2]s", h.Address, h.Holder)
 	case store.AddressLeased:
 		return api.Problemf(api.CodeConflict, "NIC %s may have a lease for %s for another %s; choose another, or wait until then",
 			h.Holder, h.Address, display.Remaining(h.ExpiresAt.Sub(now)))

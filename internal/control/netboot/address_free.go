@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/history"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -19,6 +21,8 @@ type heldAddresses struct {
 	// lastLeases has the taken addresses whose only hold is one NIC's last lease, with that NIC's MAC address.
 	lastLeases map[netip.Addr]string
 	booters    []string // the booters' own addresses
+	// sinceRestore is how long ago booters learned that the database had lost changes. It is nil if it never has.
+	sinceRestore *time.Duration
 }
 
 func newHeldAddresses(holds []store.AddressHold, booters []string) *heldAddresses {
@@ -44,17 +48,34 @@ func (held *heldAddresses) add(h store.AddressHold) {
 	held.taken[h.Address] = true
 }
 
+// restoreMargin is how long after the end of its lease a machine that a restore has forgotten is assumed to keep its
+// address. A machine that has booted from the network does so until an operator restarts it.
+const restoreMargin = 24 * time.Hour
+
+// mayLackHolds reports whether machines in a network may still have addresses whose holds a restore has lost.
+func (held *heldAddresses) mayLackHolds(n *api.AdminNetwork) bool {
+	lease := time.Duration(cmp.Or(n.Lease, api.DefaultDHCPLease)) * time.Second
+	return held.sinceRestore != nil && *held.sinceRestore < lease+restoreMargin
+}
+
 // choose returns the address of the pool to reserve for a NIC, or the zero Addr if there is none. That is the
 // address for which the NIC still has a lease, or else the lowest that nobody holds. An address that a NIC has
 // declined comes last, but is not ruled out, because anyone can forge a decline.
+//
+// After a restore, the lowest addresses without a hold are the very ones that the lost changes gave out, so choose
+// starts from the other end of the range.
 func (held *heldAddresses) choose(p addressPool, mac string) netip.Addr {
 	for at, holder := range held.lastLeases {
 		if holder == mac && p.isAssignable(at) && !held.declined[at] {
 			return at
 		}
 	}
+	first, step := p.from, netip.Addr.Next
+	if held.mayLackHolds(p.Network) {
+		first, step = p.to, netip.Addr.Prev
+	}
 	var lastResort netip.Addr
-	for at := p.from; !p.to.Less(at); at = at.Next() {
+	for at := first; p.contains(at); at = step(at) {
 		if held.taken[at] || p.excluded[at] {
 			continue
 		}
@@ -90,7 +111,12 @@ func (a *admission) heldAddresses() (*heldAddresses, error) {
 	if err != nil {
 		return nil, err
 	}
+	sinceRestore, err := history.FindTimeSinceRecovery(a.Tx, a.Tx.Now)
+	if err != nil {
+		return nil, err
+	}
 	a.held = newHeldAddresses(holds, booters)
+	a.held.sinceRestore = sinceRestore
 	return a.held, nil
 }
 

@@ -66,9 +66,6 @@ func (s booterScope) admit(subject string, message any) error {
 	switch m := message.(type) {
 	case *api.BooterStatus:
 		s.limitAddresses(m)
-		if err := removeWhere(&m.VLANMismatches, func(v api.VLANMismatch) (bool, error) { return s.isForeignNIC(v.MAC) }); err != nil {
-			return err
-		}
 		return removeWhere(&m.Loops, func(l api.LoopingMachine) (bool, error) { return s.isForeignNIC(l.MAC) })
 	case *[]api.BootTrace:
 		return removeWhere(m, func(t api.BootTrace) (bool, error) { return s.isForeignNIC(t.MAC) })

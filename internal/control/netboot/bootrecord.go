@@ -30,15 +30,11 @@ func (s *Service) BootRecords(ctx context.Context, f api.BootFilter) (api.Page[a
 		if err != nil {
 			return api.Page[api.BootRecord]{}, err
 		}
-		booters, err := store.FindBooters(r)
-		if err != nil {
-			return api.Page[api.BootRecord]{}, err
-		}
 		page, err := db.ReadSelectedPage(r, q, scanAPIRecord, selected, func(b api.BootRecord) string { return b.MAC })
-		for i := range page.Items {
-			page.Items[i].Proxied = api.IsProxied(booters, page.Items[i].Network)
+		if err != nil {
+			return page, err
 		}
-		return page, err
+		return page, store.MarkProxied(r, page.Items)
 	})
 }
 
@@ -71,13 +67,8 @@ func (s *Service) BootRecord(ctx context.Context, mac string) (api.BootRecord, e
 		if err != nil {
 			return err
 		}
-		booters, err := store.FindBooters(r)
-		if err != nil {
-			return err
-		}
-		b = rec.Public()
-		b.Proxied = api.IsProxied(booters, b.Network)
-		return nil
+		b, err = store.PublicBootRecord(r, rec)
+		return err
 	})
 	return b, err
 }
@@ -127,8 +118,10 @@ func (op Operations) TransitionBootRecord(ctx context.Context, mac string, e api
 				return err
 			}
 		}
-		err = c.Save(e, db.Detail{"state": c.Record.State, "address": c.Record.Address})
-		b = c.Record.Public()
+		if err := c.Save(e, db.Detail{"state": c.Record.State, "address": c.Record.Address}); err != nil {
+			return err
+		}
+		b, err = store.PublicBootRecord(t, c.Record)
 		return err
 	})
 	return b, err
@@ -180,7 +173,9 @@ func (op Operations) SetBootRecord(ctx context.Context, mac string, c api.BootCh
 		if err := changeRecord(t, op.by, m, i, c); err != nil {
 			return err
 		}
-		b = m.BootRecords[i].Public()
+		if b, err = store.PublicBootRecord(t, m.BootRecords[i]); err != nil {
+			return err
+		}
 		bootsMachine := func(r *store.BootRecord) bool {
 			return r.ServerUUID != "" && r.ServerUUID == m.UUID && r.State != api.BootDecommissioned
 		}
@@ -213,11 +208,8 @@ func changeRecord(t *store.Tx, by api.Caller, m *store.Machine, i int, c api.Boo
 	detail := db.Detail{"change": c, "assigned_pi": rc.Record.AssignedImage, "rescue_until": rc.Record.RescueUntil}
 	if old.Address != "" && old.Address != rc.Record.Address {
 		detail["old_address"] = old.Address
-		mayBeRunning := old.LastSeen != nil && old.State != api.BootDecommissioned
-		if mayBeRunning {
-			if err := t.HoldAddress(old.Address, store.AddressReplaced, old.MAC, nil); err != nil {
-				return err
-			}
+		if err := t.HoldReplacedAddress(old); err != nil {
+			return err
 		}
 	}
 	return rc.Save(lifecycle.SetRecord, detail)

@@ -121,9 +121,6 @@ func (a *admission) recordClaim(owner *store.Registration, r *store.BootRecord, 
 	if _, err := a.Tx.Exec(touchRecordQuery, r.MAC, *r.LastSeen, r.Arch, r.SeenUUID); err != nil {
 		return err
 	}
-	if err := a.releaseReplacedAddresses(r); err != nil {
-		return err
-	}
 
 	// An unused NIC joins its node only if the request has the node's UUID. Otherwise a NIC that was moved
 	// to a new machine, or one that a node merely claims to have, would make that machine boot as this node.

@@ -149,9 +149,6 @@ func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 	}
 
 	// The NIC belongs to no admitted machine, so the request's values are taken as they are.
-	if err := a.releaseReplacedAddresses(r); err != nil {
-		return nil, err
-	}
 	hasNewTag := v.ServiceTag != "" && v.ServiceTag != r.ServiceTag
 	r.LastSeen, r.Arch = &at, v.Arch
 	if v.UUID != "" {
@@ -181,14 +178,6 @@ func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 		return r, err
 	}
 	return r, a.saveRecord(r, cmp.Or(event, lifecycle.Sight))
-}
-
-// releaseReplacedAddresses ends the holds on the old addresses of a NIC that is booting again.
-func (a *admission) releaseReplacedAddresses(r *store.BootRecord) error {
-	if !r.Touched {
-		return nil // only an operator replaces an address
-	}
-	return a.Tx.ReleaseAddresses(store.AddressReplaced, r.MAC)
 }
 
 // rememberNetwork stores in r the network in which its NIC was seen, so that an operator can enable the

@@ -11,28 +11,31 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// A nodeAddress is the address at which other nodes can reach a node.
+// A nodeAddress says which address a node has.
 type nodeAddress struct {
-	Addr     string // empty if unknown
+	Addr     string // the address at which other nodes can reach the node; empty if unknown
 	Disputed string // why the address that the agent reported was rejected, or empty if it was not
+	Assigned string // see planner.Node.AssignedAddress
 }
 
-// ResolveAddresses returns the address of each node, in the order of nodes. That is the node's
-// reserved address, else the address that its agent reports, else the source address of its
-// connection. The argument target is the target blueprint, and may be nil.
+// ResolveAddresses returns the address of each node, in the order of nodes. It alone decides which address a
+// node has; other readers take the result from the target blueprint. The address is the node's reserved address,
+// else the address that its agent reports, else the source address of its connection. The argument target is the
+// target blueprint, and may be nil. sources is the result of api.AddressSources.
 //
-// A reserved address counts only until the agent reports that the node lacks it, as beside another DHCP
-// server. The node's address in the same network is then preferred.
+// A reserved address counts only until the agent reports that the node lacks it. Beside another DHCP server, it
+// counts only if the node is known to have it. The node's address in the same network is preferred in its place.
 //
 // A reported address is rejected if it is reserved for another node, or if another node has
 // connected from it, unless that node lacks it. If several nodes report the same address and none has
 // connected from it, the node that has the address in the target blueprint keeps it, and no other node
 // gets it. A source address that several nodes share, as they do behind NAT, is assigned to none of them.
-func ResolveAddresses(nodes []FleetNode, target *api.Blueprint) []nodeAddress {
+func ResolveAddresses(nodes []FleetNode, target *api.Blueprint, sources map[string]api.AddressSource) []nodeAddress {
 	a := addressResolver{
 		nodes:     nodes,
 		reserved:  map[string]int{},
 		target:    target,
+		sources:   sources,
 		bySource:  map[string][]int{},
 		reports:   make([]string, len(nodes)),
 		reporters: make(map[string]int, len(nodes)),
@@ -46,6 +49,7 @@ func ResolveAddresses(nodes []FleetNode, target *api.Blueprint) []nodeAddress {
 	for i := range nodes {
 		if nodes[i].State != api.NodeDecommissioned {
 			all[i] = a.resolve(i)
+			all[i].Assigned = a.assignedAddress(&nodes[i], all[i].Addr)
 		}
 	}
 	return all
@@ -55,6 +59,7 @@ func ResolveAddresses(nodes []FleetNode, target *api.Blueprint) []nodeAddress {
 type addressResolver struct {
 	nodes     []FleetNode
 	target    *api.Blueprint
+	sources   map[string]api.AddressSource
 	reserved  map[string]int   // the node for which the address is reserved
 	bySource  map[string][]int // the nodes that have connected from the address
 	reports   []string         // the address that each node's agent reports
@@ -67,19 +72,15 @@ func (a *addressResolver) hasInTarget(i int, address string) bool {
 	return n != nil && n.Address == address
 }
 
-// mayHave reports whether the node has the address, or has not said which addresses it has.
-func (n *FleetNode) mayHave(address string) bool {
-	isIPv6 := strings.Contains(address, ":")
-	if n.Profile == nil || len(n.Profile.Addresses) == 0 || isIPv6 {
-		return true
+// usesReservation reports whether the node counts as having an address that is reserved for one of its NICs.
+func (a *addressResolver) usesReservation(n *FleetNode, reserved string) bool {
+	if n.Profile.Lacks(reserved) {
+		return false
 	}
-	if address == n.Profile.Facts["address"] {
-		return true
+	if a.sources[n.BootNetwork] == api.FromSiteDHCP {
+		return n.Profile.Lists(reserved) || routableAddress(n.SourceAddress) == reserved
 	}
-	return slices.ContainsFunc(n.Profile.Addresses, func(prefix string) bool {
-		own, _, _ := strings.Cut(prefix, "/")
-		return own == address
-	})
+	return true
 }
 
 // loopbackAddress returns the node's reserved address if that is a loopback address, as in "muster dev", or else "".
@@ -90,21 +91,12 @@ func (n *FleetNode) loopbackAddress() string {
 	return ""
 }
 
-// networksWithoutProxy returns, as a set, the networks that have a booter and none that leaves addresses to
-// another DHCP server.
-func networksWithoutProxy(booters []api.BooterStatus) map[string]bool {
-	networks := map[string]bool{}
-	for _, b := range booters {
-		for _, name := range b.Networks {
-			hasNoProxy, isKnown := networks[name]
-			networks[name] = !b.Proxy && (hasNoProxy || !isKnown)
-		}
+// assignedAddress returns the address that booters give the node at its next boot, or "" if they give it none.
+// current is the address that it has now.
+func (a *addressResolver) assignedAddress(n *FleetNode, current string) string {
+	if !n.IsNetbooted || a.sources[n.BootNetwork] != api.FromBooters {
+		return ""
 	}
-	return networks
-}
-
-// assignedAddress returns the reserved address that the node is to have, given the address that it has now.
-func (n *FleetNode) assignedAddress(current string) string {
 	if slices.Contains(n.OtherReserved, current) {
 		return routableAddress(current)
 	}
@@ -118,7 +110,7 @@ func reportedAddress(n *FleetNode) string {
 		return ""
 	}
 	primary := routableAddress(n.Profile.Facts["address"])
-	if n.ReservedAddress == "" || n.mayHave(n.ReservedAddress) {
+	if n.ReservedAddress == "" || !n.Profile.Lacks(n.ReservedAddress) {
 		return primary
 	}
 	reserved, _ := netip.ParseAddr(n.ReservedAddress) // it was validated when it was reserved
@@ -140,11 +132,11 @@ func reportedAddress(n *FleetNode) string {
 // indexNode adds the reserved, source and reported addresses of node i to the indexes.
 func (a *addressResolver) indexNode(i int) {
 	n := &a.nodes[i]
-	if r := routableAddress(n.ReservedAddress); r != "" && n.mayHave(r) {
+	if r := routableAddress(n.ReservedAddress); r != "" && a.usesReservation(n, r) {
 		a.reserved[r] = i
 	}
 	for _, r := range n.OtherReserved {
-		if n.mayHave(r) {
+		if a.usesReservation(n, r) {
 			a.reserved[r] = i
 		}
 	}
@@ -193,11 +185,11 @@ func (a *addressResolver) resolve(i int) nodeAddress {
 	source := routableAddress(n.SourceAddress)
 	owner, taken := a.reserved[source]
 	reservedForOther := taken && owner != i
-	passedToOther := !n.mayHave(source) && a.reporters[source] > 0
+	passedToOther := n.Profile.Lacks(source) && a.reporters[source] > 0
 	if reservedForOther || passedToOther || len(a.bySource[source]) > 1 {
 		source = ""
 	}
-	return nodeAddress{source, disputed}
+	return nodeAddress{Addr: source, Disputed: disputed}
 }
 
 // disputeReason returns why the address reported by node i is rejected, or "" if it is
@@ -208,7 +200,7 @@ func (a *addressResolver) disputeReason(i int, reported string) string {
 	}
 	var from []int
 	for _, o := range a.bySource[reported] {
-		if a.nodes[o].mayHave(reported) {
+		if !a.nodes[o].Profile.Lacks(reported) {
 			from = append(from, o)
 		}
 	}

@@ -30,7 +30,7 @@ func (s *Service) NodeEndpoints(ctx context.Context, selector string) ([]api.Nod
 	if err != nil {
 		return nil, err
 	}
-	addresses := ResolveAddresses(state.Nodes, state.Blueprint)
+	addresses := ResolveAddresses(state.Nodes, state.Blueprint, state.AddressSources)
 	modules := placedModules(state.Blueprint)
 	var all []api.NodeEndpoint
 	for i := range state.Nodes {

@@ -32,8 +32,8 @@ SELECT server_uuid, state, rev, source, refreshed_at, disk_layout,
  COALESCE(y.cpus, 0), COALESCE(y.memory_mib, 0), COALESCE(y.root_mib, 0), COALESCE(y.illumos, FALSE)
 FROM registrations LEFT JOIN sysinfos y USING (server_uuid) WHERE node_id <> '' AND %s`)
 	fleetAddressesQuery = defineNodeQuery("fleet/addresses", "b.server_uuid", `
-SELECT b.mac, b.server_uuid, b.address, CASE WHEN b.state = 'enrolled' AND EXISTS (
- SELECT 1 FROM registrations r WHERE r.server_uuid = b.server_uuid AND `+store.BootsFromNetwork+`) THEN b.network ELSE '' END
+SELECT b.mac, b.server_uuid, b.address, b.network, b.state = 'enrolled' AND EXISTS (
+ SELECT 1 FROM registrations r WHERE r.server_uuid = b.server_uuid AND `+store.BootsFromNetwork+`)
 FROM boot_records b WHERE b.server_uuid <> '' AND %s ORDER BY b.server_uuid, b.mac`)
 	fleetDisksQuery = defineNodeQuery("fleet/disks", "node_id", `
 SELECT disk_id, node_id, policy, state, labels, member, missing_since, replaced_by, encrypted AND NOT member FROM disks
@@ -72,7 +72,7 @@ type FleetState struct {
 	Budget          api.Budget
 	QuorumPolicy    api.QuorumPolicy
 	Quorums         []*quorums.Quorum              // the trust quorums that are not closed; their nodes' Link is not filled in
-	BooterNetworks  map[string]bool                // the networks in which booters assign the addresses, by name
+	AddressSources  map[string]api.AddressSource   // by the name of the network
 	Booters         []api.BooterStatus             // read only while there is a reboot rollout
 	Obstacles       map[string]work.Obstacle       // other work that blocks a reboot, by node ID; read only in a reboot rollout
 	Seed            uint64                         // seeds the planner's random choices; constant for the fleet's lifetime
@@ -90,7 +90,8 @@ type FleetNode struct {
 	PolicySeq          int64 // sequence number of the audit entry that set the node's policy
 	Registration       api.RegistrationState
 	ReservedAddress    string   // address reserved in its boot record
-	BootNetwork        string   // the network of ReservedAddress; "" if the node boots an installed system
+	BootNetwork        string   // the network of ReservedAddress
+	IsNetbooted        bool     // it boots an image from that network, and not an installed system
 	OtherReserved      []string // addresses reserved for its other NICs
 	SourceAddress      string   // address that it registered from
 	FirstBootWait      string   // what the node waits for until its cloud image has first booted; otherwise ""
@@ -286,7 +287,7 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 	if err != nil {
 		return err
 	}
-	state.BooterNetworks = networksWithoutProxy(booters)
+	state.AddressSources = api.AddressSources(booters)
 	if hasReboots(state.Blueprint) {
 		state.Booters = booters
 		if state.Obstacles, err = store.FindTurnObstacles(r, work.Reboot); err != nil {
@@ -417,7 +418,8 @@ func (f *FleetReader) loadRegistrations(r *nodeScope, all []FleetNode) error {
 	}
 	if err := r.Each(fleetAddressesQuery, nil, func(scan db.Scan) error {
 		var mac, uuid, address, bootNetwork string
-		if err := scan(&mac, &uuid, &address, &bootNetwork); err != nil {
+		var isNetbooted bool
+		if err := scan(&mac, &uuid, &address, &bootNetwork, &isNetbooted); err != nil {
 			return err
 		}
 		i, exists := indexByUUID[uuid]
@@ -426,7 +428,7 @@ func (f *FleetReader) loadRegistrations(r *nodeScope, all []FleetNode) error {
 		}
 		f.nodes.byMAC[mac] = all[i].ID
 		if all[i].ReservedAddress == "" {
-			all[i].ReservedAddress, all[i].BootNetwork = address, bootNetwork
+			all[i].ReservedAddress, all[i].BootNetwork, all[i].IsNetbooted = address, bootNetwork, isNetbooted
 		} else if address != "" {
 			all[i].OtherReserved = append(all[i].OtherReserved, address)
 		}

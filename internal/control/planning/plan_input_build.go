@@ -61,7 +61,7 @@ func (f *FleetReader) buildInputIn(
 			Seq: b.Seq, Staged: b.Staged, StagingErrors: b.StagingErrors,
 		})
 	}
-	addresses := ResolveAddresses(state.Nodes, state.Blueprint)
+	addresses := ResolveAddresses(state.Nodes, state.Blueprint, state.AddressSources)
 	for i := range state.Nodes {
 		node := &state.Nodes[i]
 		n := &in.Nodes[i]
@@ -96,10 +96,7 @@ func (f *FleetReader) buildInputIn(
 			FaultySince:   node.FaultySince,
 			FirstBootWait: node.FirstBootWait,
 		}
-		n.Loopback = node.loopbackAddress()
-		if state.BooterNetworks[node.BootNetwork] {
-			n.AssignedAddress = node.assignedAddress(n.Address)
-		}
+		n.Loopback, n.AssignedAddress = node.loopbackAddress(), addresses[i].Assigned
 		if n.Disconnected {
 			n.InitrdOnlyImage, n.LastContact = node.InitrdOnlyImage, lastContact(node, now)
 		}

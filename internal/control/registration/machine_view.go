@@ -83,6 +83,9 @@ func (s *Service) findAllRecords(r *db.ReadTx) (all status.Records, err error) {
 	for _, b := range boots {
 		all.BootRecords = append(all.BootRecords, b.BootRecord)
 	}
+	if err := store.MarkProxied(r, all.BootRecords); err != nil {
+		return all, err
+	}
 	links, err := store.FindLinks(r)
 	if err != nil {
 		return all, err
@@ -154,6 +157,9 @@ func (s *Service) MachineRecords(ctx context.Context, k status.Keys) (found stat
 			if public := b.Public(); !public.Synthesized {
 				found.BootRecords = append(found.BootRecords, public)
 			}
+		}
+		if err := store.MarkProxied(r, found.BootRecords); err != nil {
+			return err
 		}
 		found.Expected, err = store.FindExpected(r, expectedByIDQuery, k.ExpectedID)
 		for i := range found.Expected {

@@ -130,8 +130,7 @@ func findBooterOf(from db.Querier, m *store.Machine) (*api.BooterStatus, error) 
 // checkBooterCanServe returns a problem if the booter, which may be nil, would reject a cloud image's manifest.
 // The setup would then wait for the image until its deadline.
 func checkBooterCanServe(booter *api.BooterStatus, image api.Image) error {
-	// Version 0.1.0, which also lacks VLANs, drops the fields that it does not know, and then finds the digest wrong.
-	if booter == nil || booter.SupportsVLANs {
+	if booter == nil || booter.Capability >= api.ImageNeedsCapability {
 		return nil
 	}
 	for _, v := range image.Variants {

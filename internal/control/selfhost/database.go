@@ -12,6 +12,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
 )
 
 // mayBeDatabase reports whether module m declares a database on the port to which this musterd connects. If
@@ -136,7 +137,7 @@ func databaseReason(t *store.Tx, p *layout, m *store.Machine, diskID string, way
 		// The database has no replicated module, so its primary cannot move. If the node is being disabled,
 		// ignore the address that its agent reports. Otherwise a node could avoid being disabled by falsely
 		// reporting the primary's address.
-		addresses, err := nodeAddresses(t, m, wayOfLeaving != isDisabled)
+		addresses, err := nodeAddresses(t, p.target, m, wayOfLeaving != isDisabled)
 		if err != nil {
 			return "", err
 		}
@@ -229,13 +230,20 @@ func isConnected(t *store.Tx, n api.Node) (_ bool, err error) {
 
 // nodeAddresses returns the addresses at which muster has seen m's node. If includeReported is set, it adds
 // the address that the node's agent reports, which the node could have made up.
-func nodeAddresses(t *store.Tx, m *store.Machine, includeReported bool) ([]string, error) {
+func nodeAddresses(t *store.Tx, target *api.Blueprint, m *store.Machine, includeReported bool) ([]string, error) {
 	all := []string{m.Registration.SourceAddress}
 	for _, r := range m.BootRecords {
-		all = append(all, r.Address)
+		record, err := store.PublicBootRecord(t, r)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, record.AssignedAddress())
 	}
 	if !includeReported {
 		return all, nil
+	}
+	if n := blueprint.FindNode(target, m.Node.ID); n != nil {
+		all = append(all, n.Address)
 	}
 	var document string
 	var profile api.Profile

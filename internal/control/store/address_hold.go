@@ -3,10 +3,12 @@ package store
 import (
 	"cmp"
 	"net/netip"
+	"slices"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // An AddressReason says why an address is held.
@@ -18,8 +20,9 @@ const (
 	AddressReserved AddressReason = "reserved"
 	// AddressLeased is an address that booters no longer give the NIC, until its last lease has ended.
 	AddressLeased AddressReason = "leased"
-	// AddressReplaced is an address that an operator has replaced, until the NIC boots again. A machine that
-	// has booted from the network keeps its address for as long as it runs, without a lease.
+	// AddressReplaced is an address that an operator has replaced. A machine that has booted from the network keeps
+	// its address for as long as it runs, without a lease. A boot request does not end the hold, because anyone
+	// can forge one.
 	AddressReplaced AddressReason = "replaced"
 	// AddressDeclined is an address that the NIC has found in use by another device (RFC 2131 §4.3.3).
 	AddressDeclined AddressReason = "declined"
@@ -46,10 +49,14 @@ var (
 	putAddressHoldQuery = db.Define("address-holds/put", `
 INSERT INTO address_holds (address, reason, holder, expires_at) VALUES ($1, $2, $3, $4)
 ON CONFLICT (address, reason, holder) DO UPDATE SET expires_at = excluded.expires_at
-WHERE excluded.expires_at > address_holds.expires_at`)
+WHERE excluded.expires_at IS NULL OR excluded.expires_at > address_holds.expires_at`)
 	releaseAddressesQuery = db.Define("address-holds/release", `DELETE FROM address_holds WHERE holder = $1 AND reason = $2`)
-	passAddressesQuery    = db.Define("address-holds/pass", `UPDATE address_holds SET holder = $3 WHERE holder = $1 AND reason = $2`)
-	dropRecordQuery       = db.Define("boot-records/drop", `DELETE FROM boot_records WHERE mac = $1 AND state = $2 AND seq = $3`)
+	releaseHoldQuery      = db.Define("address-holds/release-one", `DELETE FROM address_holds WHERE address = $1 AND reason = $2 AND holder = $3`)
+	replacedOfNodeQuery   = db.Define("address-holds/replaced", `
+SELECT h.address, h.holder, b.address FROM nodes n JOIN boot_records b ON b.server_uuid = n.server_uuid AND b.server_uuid <> ''
+JOIN address_holds h ON h.holder = b.mac AND h.reason = 'replaced' WHERE n.node_id = $1`)
+	passAddressesQuery = db.Define("address-holds/pass", `UPDATE address_holds SET holder = $3 WHERE holder = $1 AND reason = $2`)
+	dropRecordQuery    = db.Define("boot-records/drop", `DELETE FROM boot_records WHERE mac = $1 AND state = $2 AND seq = $3`)
 )
 
 func scanAddressHold(scan db.Scan) (AddressHold, error) {
@@ -120,6 +127,55 @@ func (t *Tx) HoldLease(mac, address string, networks []api.AdminNetwork) error {
 	return t.HoldAddress(address, AddressLeased, mac, &end)
 }
 
+// HoldReplacedAddress holds the address of a boot record that an operator is replacing, if a machine may be running
+// with it. For a node, the hold lasts until its agent reports that it has left the address. Any other machine has
+// no agent that could be believed, so its hold also ends after as long as a machine may wait for approval.
+func (t *Tx) HoldReplacedAddress(old api.BootRecord) error {
+	if old.LastSeen == nil || old.State == api.BootDecommissioned {
+		return nil
+	}
+	if old.State == api.Enrolled {
+		return t.HoldAddress(old.Address, AddressReplaced, old.MAC, nil)
+	}
+	return t.HoldAddress(old.Address, AddressReplaced, old.MAC, new(t.Now.Add(lifecycle.UnapprovedDeadline)))
+}
+
+// A ReplacedAddress is an address with a hold for the reason AddressReplaced.
+type ReplacedAddress struct {
+	Address string
+	mac     string
+	next    string // the address that is now reserved for the NIC
+}
+
+// FindVacatedAddresses returns the replaced addresses of a node that it no longer has, according to its agent's profile.
+func FindVacatedAddresses(from db.Querier, nodeID string, p *api.Profile) ([]ReplacedAddress, error) {
+	all, err := db.Collect(from, replacedOfNodeQuery, []any{nodeID}, func(scan db.Scan) (r ReplacedAddress, err error) {
+		err = scan(&r.Address, &r.mac, &r.next)
+		return r, err
+	})
+	isKept := func(r ReplacedAddress) bool {
+		if len(p.Addresses) == 0 { // an agent of version 0.1.0 reports only one address
+			return p.Lists(r.Address) || !p.Lists(r.next)
+		}
+		return p.Lists(r.Address)
+	}
+	return slices.DeleteFunc(all, isKept), err
+}
+
+// ReleaseVacatedAddresses ends the holds on the addresses that FindVacatedAddresses returns.
+func (t *Tx) ReleaseVacatedAddresses(nodeID string, p *api.Profile) error {
+	vacated, err := FindVacatedAddresses(t, nodeID, p)
+	if err != nil {
+		return err
+	}
+	for _, r := range vacated {
+		if _, err := t.Exec(releaseHoldQuery, r.Address, string(AddressReplaced), r.mac); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // A reservation is what a boot record says about its address.
 type reservation struct {
 	address  string // "" if the record has none
@@ -143,7 +199,7 @@ func (t *Tx) holdReservation(r *BootRecord, next reservation) error {
 			return err
 		}
 	}
-	// A NIC that is no longer served will not boot again, so no boot would end these holds.
+	// A NIC that is no longer served will not boot again, so no agent would end these holds.
 	if !next.isServed {
 		if err := t.ReleaseAddresses(AddressReplaced, r.MAC); err != nil {
 			return err

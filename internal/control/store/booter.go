@@ -198,6 +198,26 @@ func FindBooters(from db.Querier) ([]api.BooterStatus, error) {
 	return slices.DeleteFunc(all, func(b api.BooterStatus) bool { return b.LastSeen == nil }), err
 }
 
+// MarkProxied sets Proxied in boot records that are read for anyone but a booter.
+func MarkProxied(from db.Querier, records []api.BootRecord) error {
+	booters, err := FindBooters(from)
+	if err != nil {
+		return err
+	}
+	sources := api.AddressSources(booters)
+	for i := range records {
+		records[i].Proxied = sources[records[i].Network] == api.FromSiteDHCP
+	}
+	return nil
+}
+
+// PublicBootRecord returns the API form of a boot record, with Proxied set.
+func PublicBootRecord(from db.Querier, r *BootRecord) (api.BootRecord, error) {
+	records := []api.BootRecord{r.Public()}
+	err := MarkProxied(from, records)
+	return records[0], err
+}
+
 // BootPolicySubject returns the subject of the boot policy's audit entries.
 func BootPolicySubject() string { return "boot-policy" }
 

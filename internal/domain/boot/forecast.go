@@ -111,7 +111,7 @@ func (f *Forecast) fromBooters(d *Decision, network string) Outlook {
 		return newOutlook(api.CertaintyNo, BooterFault, "no booter is serving; start one, and check it with muster boot booter ls")
 	}
 	for _, b := range booters {
-		if d.VLAN != 0 && !b.SupportsVLANs {
+		if d.VLAN != 0 && b.Capability < api.VLANCapability {
 			return newOutlook(api.CertaintyNo, BooterFault, "booter "+b.Booter+" is too old to use "+DescribeVLAN(d.VLAN)+"; upgrade it")
 		}
 		if slices.Contains(b.Staged, d.Named.Digest) {

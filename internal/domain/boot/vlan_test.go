@@ -119,12 +119,12 @@ func TestOldBooterKeepsANodeOnAVLANFromRebooting(t *testing.T) {
 	image := withVLANSupport(linuxImage("node-1", "b"))
 	record := rec(api.Enrolled)
 	node := api.Node{Link: &api.NodeLink{Image: *record.AssignedImage}}
-	for supportsVLANs, want := range map[bool]Obstacle{true: NoObstacle, false: BooterFault} {
-		booter := api.BooterStatus{Booter: "b", Networks: []string{"admin"}, Staged: []string{image.Digest}, SupportsVLANs: supportsVLANs}
+	for capability, want := range map[int]Obstacle{api.VLANCapability: NoObstacle, 0: BooterFault} {
+		booter := api.BooterStatus{Booter: "b", Networks: []string{"admin"}, Staged: []string{image.Digest}, Capability: capability}
 		forecast := NewForecast(*taggedPolicy(100).BootPolicy, []api.Image{*image}, []api.BooterStatus{booter}, now)
 		got := forecast.Outlook(&node, []api.BootRecord{*record}, nil, api.ImageRef{})
 		if got.Obstacle != want {
-			t.Errorf("with SupportsVLANs %t, Outlook returned %+v, want the obstacle %d", supportsVLANs, got, want)
+			t.Errorf("with Capability %d, Outlook returned %+v, want the obstacle %d", capability, got, want)
 		}
 	}
 }

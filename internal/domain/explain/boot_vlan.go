@@ -114,7 +114,7 @@ func (c *diagnosis) noteOldBooters() {
 		return
 	}
 	for i, b := range c.Booters {
-		if b.SupportsVLANs || !c.result.Booters[i].Seen {
+		if b.Capability >= api.VLANCapability || !c.result.Booters[i].Seen {
 			continue
 		}
 		c.result.Summary += fmt.Sprintf(" Booter %s is too old to use VLAN %d, and boots the machine without the tag.", b.Booter, tag)

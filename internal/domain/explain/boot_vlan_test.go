@@ -18,7 +18,7 @@ func evidenceOnVLAN(tag int, steps ...api.BootStep) Evidence {
 		Now: noon, Policy: policy, Image: func(string) *api.Image { return nil },
 		Record:  api.BootRecord{MAC: "52:54:00:77:00:01", State: api.Enrolling, Network: "a"},
 		Traces:  []api.BootTrace{{Booter: "b1", Steps: steps}},
-		Booters: []api.BooterStatus{{Booter: "b1", LastSeen: &noon, SupportsVLANs: true}},
+		Booters: []api.BooterStatus{{Booter: "b1", LastSeen: &noon, Capability: api.Capability}},
 	}
 }
 
@@ -65,7 +65,7 @@ func TestAdviceOnVLANs(t *testing.T) {
 
 func TestOldBooterIsNamedFirst(t *testing.T) {
 	e := evidenceOnVLAN(100, step(500, "HTTP", "initrd", "file", "done"))
-	e.Booters[0].SupportsVLANs = false
+	e.Booters[0].Capability = 0
 	const want = "Upgrade booter b1"
 	if got := Boot(e).Advice[0].Text; !strings.HasPrefix(got, want) {
 		t.Errorf("Boot first advises %q, want %q", got, want)

@@ -261,16 +261,13 @@ func (f *fleetFacts) complete(e *entry, s *server) *entry {
 	return e
 }
 
-// addressOf returns the address that a server has, or that it will get when it boots.
+// addressOf returns the address that a server has, or that it will get when it boots. The address of a node
+// is the one in the target blueprint, which comes from planning.ResolveAddresses.
 func (f *fleetFacts) addressOf(v *api.MachineView, s *server) string {
-	reserved := s.boot.Address
-	if api.IsProxied(f.Booters, s.boot.Network) {
-		reserved = ""
+	if inFleet(v) && f.addresses[v.NodeID] != "" {
+		return f.addresses[v.NodeID]
 	}
-	if inFleet(v) {
-		return cmp.Or(f.addresses[v.NodeID], reserved, s.identity.Source)
-	}
-	return cmp.Or(reserved, s.identity.Source)
+	return cmp.Or(s.boot.AssignedAddress(), s.identity.Source)
 }
 
 // searchText returns everything by which a search finds a server, in lower case.

@@ -88,15 +88,11 @@ type vlanLab struct {
 func (l *vlanLab) bootWithWrongTag() {
 	nameVLAN(l.T, l.ctx, l.site, 200)
 	l.node.powerOn(l.T, networkFirst, 0, 1)
-	for command, want := range map[string]string{
-		"boot explain " + l.m.MAC: "boots on VLAN 100, but its network names VLAN 200",
-		"doctor":                  l.m.MAC + " boots on VLAN 100, but network admin names VLAN 200",
-	} {
-		l.await("muster "+command+" names the wrong tag", func() (bool, error) {
-			out, _ := l.site.CLI(l.ctx, strings.Fields(command)...) // its exit status reports the fault
-			return strings.Contains(strings.Join(strings.Fields(out), " "), want), fmt.Errorf("got %q, want %q in it", out, want)
-		})
-	}
+	const want = "boots on VLAN 100, but its network names VLAN 200"
+	l.await("muster boot explain names the wrong tag", func() (bool, error) {
+		out, _ := l.site.CLI(l.ctx, "boot", "explain", l.m.MAC) // its exit status reports the fault
+		return strings.Contains(strings.Join(strings.Fields(out), " "), want), fmt.Errorf("got %q, want %q in it", out, want)
+	})
 }
 
 func (l *vlanLab) setUp() {

@@ -29,7 +29,6 @@ func TestTaggedVLANHowTo(t *testing.T) {
 
 	// The page's last section describes the state before the network names the tag.
 	f.Await(explain)
-	f.Eventually("doctor", `52:54:00:77:00:02 boots on VLAN 100, but network dev names no VLAN`)
 
 	f.Type(nameTag)
 	f.Await(list)

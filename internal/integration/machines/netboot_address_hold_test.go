@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -118,18 +119,71 @@ func TestLeasesOfAFloodLeaveTheOperatorsReserve(t *testing.T) {
 	})
 }
 
-// A machine that has booted from the network keeps its address until it boots again, however long that takes.
-func TestOldAddressIsHeldUntilItsNICBootsAgain(t *testing.T) {
+// A machine that has booted from the network keeps its address without a lease, and anyone can forge its boot request.
+func TestOldAddressOfNewMachineIsHeldUntilItsDeadline(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		r := newLeaseNetwork(t, s)
 		r.wantAddress(1, "10.9.0.8")
 		MustSucceed(t, r.setAddress(1, "10.9.0.25"))
-		r.now = r.now.Add(2 * leaseHold)
-		r.wantAddress(2, "10.9.0.9")
-		WantErrorText(t, r.setAddress(2, "10.9.0.8"), "keeps it until it boots again")
+		r.now = r.now.Add(lifecycle.UnapprovedDeadline - time.Second)
 		r.wantAddress(1, "10.9.0.25")
+		r.wantAddress(2, "10.9.0.9")
+		WantErrorText(t, r.setAddress(2, "10.9.0.8"), "may still have it")
+		r.now = r.now.Add(time.Second)
 		r.wantAddress(3, "10.9.0.8")
 		CheckStore(t, s)
+	})
+}
+
+func TestOnlyItsAgentFreesTheOldAddressOfANode(t *testing.T) {
+	const old, next = "10.77.0.100", "10.77.0.140"
+	facts := func(address string) map[string]string { return map[string]string{"address": address} }
+	for name, c := range map[string]struct {
+		profile  api.Profile
+		wantHeld bool
+	}{
+		"it has the old address":              {api.Profile{Addresses: []string{old + "/24"}}, true},
+		"it has both":                         {api.Profile{Facts: facts(next), Addresses: []string{old + "/24", next + "/24"}}, true},
+		"it has the new address":              {api.Profile{Addresses: []string{next + "/24"}}, false},
+		"version 0.1.0 names another network": {api.Profile{Facts: facts("192.0.2.5")}, true},
+		"version 0.1.0 has the new address":   {api.Profile{Facts: facts(next)}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			ForEachEngine(t, func(t *testing.T, s *Fixture) {
+				ctx, machine := t.Context(), MachineNo(1)
+				SetUpSite(t, s)
+				agent := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, SetUpNode(t, s, machine, StartTime).APIKey, ""))
+				change := api.BootChange{Networking: &api.Networking{Address: next + "/24"}}
+				Must[api.BootRecord](t)(s.At(StartTime, Ada).SetBootRecord(ctx, machine.MAC, change))
+
+				later := StartTime.Add(2 * lifecycle.UnapprovedDeadline)
+				forged := []api.Sighting{{MAC: machine.MAC, At: later}}
+				Must[[]api.BootRecord](t)(s.At(later, BooterCaller).ReportSightings(ctx, "b1", forged))
+				MustSucceed(t, s.At(later, agent).LinkProfile(ctx, c.profile))
+
+				seen := []api.Sighting{{MAC: MachineNo(2).MAC, At: later}}
+				records := Must[[]api.BootRecord](t)(s.At(later, BooterCaller).ReportSightings(ctx, "b1", seen))
+				if isHeld := records[0].Address != old; isHeld != c.wantHeld {
+					t.Errorf("a new NIC got the address %q; want %s to be held: %t", records[0].Address, old, c.wantHeld)
+				}
+			})
+		})
+	}
+}
+
+// The lost changes gave out the lowest addresses that are free in the restored database.
+func TestAddressesThatARestoreHasForgottenAreAvoided(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		r := newLeaseNetwork(t, s)
+		r.wantAddress(1, "10.9.0.8")
+		Must[bool](t)(s.Recovery.EnterRecovery(t.Context(), r.now, api.SystemCaller, recovery.Evidence{Cause: "the database was restored"}))
+		r.now = r.now.Add(48 * time.Hour) // booters renew the forgotten leases for as long as the recovery lasts
+		MustSucceed(t, s.Recovery.SaveResumption(t.Context(), r.now, Ada))
+		r.wantAddress(2, "10.9.0.19")
+		r.now = r.now.Add(25*time.Hour - time.Second)
+		r.wantAddress(3, "10.9.0.18")
+		r.now = r.now.Add(time.Second)
+		r.wantAddress(4, "10.9.0.9")
 	})
 }
 
@@ -139,7 +193,7 @@ func TestOperatorCannotAssignALeasedAddress(t *testing.T) {
 		r.wantAddress(1, "10.9.0.8")
 		r.wantAddress(2, "10.9.0.9")
 		MustSucceed(t, r.setAddress(1, "10.9.0.25"))
-		r.wantAddress(1, "10.9.0.25")
+		Must[api.BootRecord](t)(s.At(r.now, Ada).TransitionBootRecord(t.Context(), rackMAC(1), lifecycle.Decommission))
 		WantErrorText(t, r.setAddress(2, "10.9.0.8"), "NIC "+rackMAC(1)+" may have a lease")
 		MustSucceed(t, r.setAddress(1, "10.9.0.8")) // its own lease is no obstacle
 	})

@@ -75,7 +75,7 @@ func TestSetupWaitsForABooterThatCanReadTheManifest(t *testing.T) {
 	_, err = approveInstall(m, api.SetupRequest{Image: "rocky"})
 	wantRefusal(p, "booter b1 is too old to serve rocky", err)
 
-	p.OK(p.Booter.ReportBooter(t.Context(), api.BooterStatus{Booter: "b1", SupportsVLANs: true}))
+	p.OK(p.Booter.ReportBooter(t.Context(), api.BooterStatus{Booter: "b1", Capability: api.Capability}))
 	if _, err := approveInstall(m, api.SetupRequest{Image: "rocky"}); err != nil {
 		t.Errorf("approving after the booter's upgrade: %v", err)
 	}

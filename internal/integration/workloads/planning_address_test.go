@@ -40,7 +40,7 @@ func TestResolveAddresses(t *testing.T) {
 			b.Nodes = append(b.Nodes, api.BlueprintNode{ID: id, Address: c.had[id]})
 		}
 		got := make([]string, len(nodes))
-		for i, a := range planning.ResolveAddresses(nodes, b) {
+		for i, a := range planning.ResolveAddresses(nodes, b, nil) {
 			got[i] = a.Addr
 			want := ""
 			if c.disputed != nil {
@@ -110,7 +110,7 @@ func TestNodeHasTheAddressThatItReports(t *testing.T) {
 				})
 			}
 			var got []string
-			for _, a := range planning.ResolveAddresses(nodes, nil) {
+			for _, a := range planning.ResolveAddresses(nodes, nil, nil) {
 				got = append(got, a.Addr)
 			}
 			if !slices.Equal(got, c.want) {
@@ -124,7 +124,7 @@ func TestAddressOfNodeWithTwoBootRecords(t *testing.T) {
 	for reported, want := range map[string]string{"": "10.0.0.1", "10.0.0.1": "10.0.0.1", "10.0.0.2": "10.0.0.2", "10.20.0.1": "10.0.0.1"} {
 		nodes := []planning.FleetNode{{Node: api.Node{ID: "n1", State: api.NodeInService}, ReservedAddress: "10.0.0.2", OtherReserved: []string{"10.0.0.1"},
 			ReportedState: planning.ReportedState{Profile: &api.Profile{Facts: map[string]string{"address": reported}}}}}
-		if got := planning.ResolveAddresses(nodes, &api.Blueprint{Nodes: []api.BlueprintNode{{ID: "n1", Address: "10.0.0.1"}}}); got[0].Addr != want {
+		if got := planning.ResolveAddresses(nodes, &api.Blueprint{Nodes: []api.BlueprintNode{{ID: "n1", Address: "10.0.0.1"}}}, nil); got[0].Addr != want {
 			t.Errorf("the agent reports %q: the node has %s, want %s", reported, got[0].Addr, want)
 		}
 	}
@@ -153,4 +153,26 @@ func TestPlannerLearnsTheAddressThatAnOperatorHasSet(t *testing.T) {
 			}
 		}
 	})
+}
+
+// These profiles do not say that the node lacks its reserved address, which is 10.0.0.100.
+func TestReservationNeedsEvidenceBesideAnotherDHCPServer(t *testing.T) {
+	oldAgent := func(address string) *api.Profile { return &api.Profile{Facts: map[string]string{"address": address}} }
+	for name, c := range map[string]struct {
+		profile      *api.Profile
+		source, want string
+	}{
+		"the agent has yet to report":                {nil, "10.0.0.55", "10.0.0.55"},
+		"an agent of 0.1.0 has another lease":        {oldAgent("10.0.0.56"), "10.0.0.55", "10.0.0.56"},
+		"the site's server has the same reservation": {oldAgent("192.0.2.5"), "10.0.0.100", "10.0.0.100"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			node := planning.FleetNode{ReservedAddress: "10.0.0.100", BootNetwork: "lab", SourceAddress: c.source}
+			node.Profile = c.profile
+			got := planning.ResolveAddresses([]planning.FleetNode{node}, nil, map[string]api.AddressSource{"lab": api.FromSiteDHCP})
+			if got[0].Addr != c.want {
+				t.Errorf("ResolveAddresses returned %q, want %q", got[0].Addr, c.want)
+			}
+		})
+	}
 }
