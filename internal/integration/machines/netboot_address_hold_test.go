@@ -152,7 +152,9 @@ func TestOnlyItsAgentFreesTheOldAddressOfANode(t *testing.T) {
 			ForEachEngine(t, func(t *testing.T, s *Fixture) {
 				ctx, machine := t.Context(), MachineNo(1)
 				SetUpSite(t, s)
-				agent := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, SetUpNode(t, s, machine, StartTime).APIKey, ""))
+				SetUpNode(t, s, machine, StartTime)
+				_, m := LoadMachine(t, s, machine.UUID)
+				agent := api.Caller{NodeID: m.Node.ID}
 				change := api.BootChange{Networking: &api.Networking{Address: next + "/24"}}
 				Must[api.BootRecord](t)(s.At(StartTime, Ada).SetBootRecord(ctx, machine.MAC, change))
 

@@ -3,6 +3,7 @@ package workloads_test
 import (
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 
 	"muster.internal/api"
@@ -44,7 +45,7 @@ func TestModuleGetsTheLeaseOfAnotherDHCPServer(t *testing.T) {
 	t.Cleanup(clock.Go(t.Context(), func(ctx context.Context) { nodeclient.Run(ctx, config) }))
 
 	m, err := module.Parse("web", []byte(`{module: web, version: 1, place: {each_node: true},
-resources: [{file: {path: /etc/listen, content: "{{ node.address }}"}}]}`))
+resources: [{file: {path: /etc/listen, template: "listen {{ node.address }}"}}]}`))
 	p.OK(err)
 	_, err = p.Admin.AddModule(t.Context(), api.AddModuleRequest{Module: m, Confirm: []string{m.Name}})
 	p.OK(err)
@@ -53,11 +54,9 @@ resources: [{file: {path: /etc/listen, content: "{{ node.address }}"}}]}`))
 		if err != nil {
 			return err
 		}
-		for _, r := range d.Declaration.Resources {
-			if r.File != nil && r.File.Content == lease {
-				return nil
-			}
+		if got, want := ToJSON(p, d.Declaration), "listen "+lease; !strings.Contains(got, want) {
+			return fmt.Errorf("the declaration is %s, want %q in it", got, want)
 		}
-		return fmt.Errorf("the declaration is %s", ToJSON(p, d.Declaration))
+		return nil
 	})
 }
