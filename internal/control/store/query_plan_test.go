@@ -22,7 +22,7 @@ var mayScan = strings.Fields(`
 booters/followed booters/list booters/identities boot-records/conflicts address-holds/all boot-records/in-networks unapproved-storage/of-source
 replicas/list replicas/lag key-holders/list firmware/list images/kept packages/blobs links/list links/loads links/count-nodes
 operators/count operators/list operators/other-admins root-passwords/machines shared/list tombstones/list fences/bmcs bmcs/all revoked-keys/replaced
-doctor/assigned-images bmc-refusals/expire bmc-accounts/all bmcs/all-expected enrollment-tokens/unused
+bmc-refusals/expire bmc-accounts/all bmcs/all-expected enrollment-tokens/unused
 images/users images/of-all-machines images/assigned images/insecure providers/all
 views/registrations views/machines views/boot-records views/nodes views/expected views/collections
 fleet/images fleet/assigned-images fleet/registrations fleet/reports fleet/mirrors fleet/generations delivery-failures/all
