@@ -335,8 +335,8 @@ type BooterStatus struct {
 const (
 	// VLANCapability is needed for AdminNetwork.VLAN, which an older booter ignores.
 	VLANCapability = 15
-	// ImageNeedsCapability is needed for a manifest that has ImageSystem.X86Level or ImageSystem.MemoryMiB. An
-	// older booter drops those fields, and then finds the manifest's digest wrong.
+	// ImageNeedsCapability is needed for a manifest that has steps, ImageSystem.X86Level or ImageSystem.MemoryMiB.
+	// An older booter drops those fields, and then finds the manifest's digest wrong.
 	ImageNeedsCapability = 15
 )
 

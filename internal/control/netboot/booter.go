@@ -164,10 +164,10 @@ func (op Operations) ReportBooter(ctx context.Context, b api.BooterStatus) error
 	})
 }
 
-// explainRejectedSteps replaces the errors that a booter of version 0.1.0, which also lacks VLANs, reports for
-// images with steps. It drops the steps from the manifest, and can then only say that the digest is wrong.
+// explainRejectedSteps replaces the errors that a booter of version 0.1.0 reports for images with
+// steps. It drops the steps from the manifest, and can then only say that the digest is wrong.
 func explainRejectedSteps(from db.Querier, b *api.BooterStatus) error {
-	if b.SupportsVLANs {
+	if b.Capability >= api.ImageNeedsCapability {
 		return nil
 	}
 	for digest, text := range b.StagingErrors {

@@ -147,12 +147,20 @@ func findReportedBMC(from db.Querier, uuid string) (string, error) {
 // PowerStates returns one page of the machines that have a BMC.
 func (s *Service) PowerStates(ctx context.Context, f api.PowerFilter) (api.Page[api.MachinePower], error) {
 	now := s.Now()
+	stepRuns, err := db.Load(ctx, s.Snapshot, "reading the runs of steps", store.FindWaitingStepRuns)
+	if err != nil {
+		return api.Page[api.MachinePower]{}, err
+	}
 	return db.QueryPage(ctx, s.DB, "listing power states", bmcList.Page(f.Paging), func(scan db.Scan) (api.MachinePower, error) {
 		b, err := store.ScanBMC(scan)
 		if err != nil {
 			return api.MachinePower{}, err
 		}
-		return b.Power(now), nil
+		p := b.Power(now)
+		if run := stepRuns[p.ID]; run != nil {
+			p.RunsStep = run.State.IsOpen()
+		}
+		return p, nil
 	})
 }
 

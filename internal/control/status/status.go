@@ -8,7 +8,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/planning"
-	"muster.internal/internal/control/steps"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
 	"muster.internal/internal/domain/status"
@@ -159,7 +159,7 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if f.BurnIns, err = c.burnin.WaitingStates(ctx); err != nil {
 		return nil, err
 	}
-	if f.Steps, err = steps.FindWaitingRuns(ctx, c.Core); err != nil {
+	if f.Steps, err = db.Load(ctx, c.Snapshot, "reading the runs of steps", store.FindWaitingStepRuns); err != nil {
 		return nil, err
 	}
 	if f.BMCAccounts, err = c.power.StuckAccounts(ctx); err != nil {

@@ -29,6 +29,9 @@ VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
 ON CONFLICT (server_uuid, number) DO UPDATE SET state = $5, deadline = $7, document = $8, output = $9`)
 	notableStepRunQuery = db.Define("steps/notable", selectStepRuns+`
 WHERE server_uuid = $1 AND state <> 'canceled' ORDER BY number DESC LIMIT 1`)
+	waitingWithStepsQuery = db.Define("steps/of-waiting", `
+SELECT server_uuid FROM registrations r
+WHERE state = 'awaiting_setup' AND EXISTS (SELECT 1 FROM step_runs s WHERE s.server_uuid = r.server_uuid)`)
 )
 
 // A StepRun is the stored record of one run of an operator's step.
@@ -76,6 +79,21 @@ func FindNotableStepRun(from db.Querier, uuid string) (*api.StepRun, error) {
 		return nil, nil
 	}
 	return &run.StepRun, nil
+}
+
+// FindWaitingStepRuns returns the FindNotableStepRun of each machine that awaits setup and has one, by server UUID.
+func FindWaitingStepRuns(from *db.ReadTx) (map[string]*api.StepRun, error) {
+	machines, err := db.Select[string](from, waitingWithStepsQuery)
+	if err != nil {
+		return nil, err
+	}
+	runs := map[string]*api.StepRun{}
+	for _, uuid := range machines {
+		if runs[uuid], err = FindNotableStepRun(from, uuid); err != nil {
+			return nil, err
+		}
+	}
+	return runs, nil
 }
 
 // PutStepRun saves a run, and deletes the machine's runs that exceed KeptStepRuns.

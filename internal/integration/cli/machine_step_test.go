@@ -160,6 +160,7 @@ func TestStepKeepsItsPowerUnlessForced(t *testing.T) {
 	f.Succeed(runFlash)
 	f.Eventually("machine logs SIM00001", "running step flash")
 	f.Expect(cmdutil.ExitConflict, "", cycle, "step flash has not ended")
+	f.Succeed("machine power cycle --selector status=awaiting_approval --now --reason test --dry-run", "a step is running on SIM00001")
 
 	// The machine's own word protects it after the control plane has stopped waiting.
 	f.Succeed("machine step cancel SIM00001 --force", "interrupted")

@@ -207,14 +207,14 @@ func TestBooterThatRejectsAnImageWithStepsIsToldToUpgrade(t *testing.T) {
 	digest := Must[api.Image](t)(p.Admin.AddImage(t.Context(), withSteps, false)).Digest
 	// The error of version 0.1.0, which has dropped the manifest's list of steps.
 	rejection := "cannot stage image prepare: digest: the manifest specifies " + digest + ", but its content hashes to sha256:0"
-	for isCurrent, want := range map[bool]string{false: "upgrade muster-booter", true: rejection} {
+	for capability, want := range map[int]string{0: "upgrade muster-booter", api.Capability: rejection} {
 		p.OK(p.Booter.ReportBooter(t.Context(), api.BooterStatus{
-			Booter: "b1", SupportsVLANs: isCurrent, Errors: []string{rejection}, StagingErrors: map[string]string{digest: rejection},
+			Booter: "b1", Capability: capability, Errors: []string{rejection}, StagingErrors: map[string]string{digest: rejection},
 		}))
 		booter := MustCall(p, p.Admin.Booters)[0]
 		for _, got := range []string{booter.Errors[0], booter.StagingErrors[digest]} {
 			if !strings.Contains(got, want) {
-				t.Errorf("with a current booter: %t, the error is %q, want one with %q", isCurrent, got, want)
+				t.Errorf("with a booter of capability %d, the error is %q, want one with %q", capability, got, want)
 			}
 		}
 	}
