@@ -92,7 +92,7 @@ type BooterKeys struct {
 }
 
 // BooterService is the API that booters call. A booter has two API keys: one with scope ur_enroll
-// for Announce, Survey, ReportBurnIn and SessionChanged, and one with scope booter for everything
+// for Announce, Survey, ReportTask and SessionChanged, and one with scope booter for everything
 // else. The key identifies the calling booter. A request may therefore leave out the booter's name;
 // it is refused if it names a different booter.
 type BooterService interface {
@@ -117,8 +117,8 @@ type BooterService interface {
 	Announce(ctx context.Context, a Announcement) (Announced, error)
 	// Survey reports the result of a read-only inspection of a machine's disks.
 	Survey(ctx context.Context, serverUUID string, s Survey) error
-	// ReportBurnIn submits the progress or the result of a burn-in. A late or duplicate report is not an error.
-	ReportBurnIn(ctx context.Context, serverUUID string, r BusBurnInReport) error
+	// ReportTask submits the progress or the result of a BusTask. A late or duplicate report is not an error.
+	ReportTask(ctx context.Context, serverUUID string, r BusTaskReport) error
 	// SessionChanged reports that a new machine's AMQP connection to the booter has ended, or that
 	// another connection took, or tried to take, the name of the machine's AMQP queue.
 	SessionChanged(ctx context.Context, serverUUID string, c SessionChange) error
@@ -198,7 +198,7 @@ var (
 		ID: "survey", Summary: "Report a machine's disks",
 		Lenient: true, Limits: Limits{Body: DefaultBodyLimit, Values: hardwareValues, Stores: storesUnapproved},
 	}
-	OpReportBurnIn = &Operation{
+	OpReportTask = &Operation{
 		Route: "POST /v1/booter/registrations/{uuid}/burn-in", Actions: []Action{ActAnnounce},
 		ID: "report-burn-in", Summary: "Report the progress or the result of a machine's burn-in or step",
 		Lenient: true, Limits: Limits{Body: DefaultBodyLimit, Values: hardwareValues, Stores: storesUnapproved},
@@ -252,9 +252,9 @@ type BooterFeed struct {
 	Records  []BootRecord `json:"records"`
 	Policy   *BootPolicy  `json:"policy,omitempty"`
 	Installs []Install    `json:"installs"`
-	// BurnIns is the complete list of the pending and running burn-ins (hardware stress tests) of
-	// new machines that are connected to a booter and await setup.
-	BurnIns []BusBurnIn `json:"burn_ins,omitempty"`
+	// Tasks is the complete list of the unfinished burn-ins (hardware stress tests) and steps of new machines
+	// that are connected to a booter and await setup. Its JSON name is that of version 0.1.0.
+	Tasks []BusTask `json:"burn_ins,omitempty"`
 	// Prefetch is the complete list of images that unfinished rollouts will assign to machines. A
 	// rollout waits until the booters have downloaded its image.
 	Prefetch []ImageRef `json:"prefetch,omitempty"`
@@ -297,6 +297,8 @@ type BooterStatus struct {
 	Networks []string `json:"networks,omitempty"`
 	// Version is the version of muster-booter.
 	Version string `json:"version,omitempty" maxLength:"256"`
+	// Capability is the booter's feature level. A booter of version 0.1.0 sends none.
+	Capability int `json:"capability,omitempty"`
 	// OtherAddresses are the booter's addresses on the further networks that it serves.
 	OtherAddresses []string `json:"other_addresses,omitempty" maxItems:"4096"`
 	// Offline is set while the booter has no working interface and address, and so serves no
@@ -309,10 +311,6 @@ type BooterStatus struct {
 	Proxy bool `json:"proxy,omitempty"`
 	// SignedLoaders is set if the booter has shim and GRUB for x64, which Secure Boot requires.
 	SignedLoaders bool `json:"signed_loaders,omitempty"`
-	// SupportsVLANs is set if the booter acts on AdminNetwork.VLAN. A booter of version 0.1.0 ignores it.
-	SupportsVLANs bool `json:"supports_vlans,omitempty"`
-	// VLANMismatches has, for each network, the latest machine that was refused for its tag in the last hour.
-	VLANMismatches []VLANMismatch `json:"vlan_mismatches,omitempty" maxItems:"4096"`
 	// Run identifies this booter process. Sessions lists the IDs of the connections that new machines
 	// had open to the process when it had applied the change feed up to Seq. A connection that is not
 	// listed, or that belongs to an earlier process, has ended. Operators are shown only the number
@@ -333,6 +331,15 @@ type BooterStatus struct {
 	ClockSkewSeconds int64     `json:"clock_skew_seconds,omitempty"`
 }
 
+// The lowest Capability of a booter that has each feature.
+const (
+	// VLANCapability is needed for AdminNetwork.VLAN, which an older booter ignores.
+	VLANCapability = 15
+	// ImageNeedsCapability is needed for a manifest that has steps, ImageSystem.X86Level or ImageSystem.MemoryMiB.
+	// An older booter drops those fields, and then finds the manifest's digest wrong.
+	ImageNeedsCapability = 15
+)
+
 // MaxBooterErrors is the maximum length of BooterStatus.Errors.
 const MaxBooterErrors = 64
 
@@ -344,20 +351,33 @@ func (b *BooterStatus) Addresses() []string {
 	return append([]string{b.Address}, b.OtherAddresses...)
 }
 
-// IsProxied reports whether the site's DHCP server assigns the addresses of the named network, because
-// every booter that serves it is a proxy. It returns false if no booter serves it.
-func IsProxied(booters []BooterStatus, network string) bool {
-	isServed := false
+// An AddressSource says who gives the machines of a network their addresses.
+type AddressSource int
+
+// The values of AddressSource.
+const (
+	UnknownSource AddressSource = iota // no booter of the network has reported, or only some are proxies
+	FromBooters                        // booters give each NIC its reserved address
+	FromSiteDHCP                       // the booters are proxies, so the reserved addresses are not used
+)
+
+// AddressSources returns the AddressSource of each network that one of the booters serves, by its name.
+func AddressSources(booters []BooterStatus) map[string]AddressSource {
+	sources := map[string]AddressSource{}
 	for i := range booters {
-		if !slices.Contains(booters[i].Networks, network) {
-			continue
+		source := FromBooters
+		if booters[i].Proxy {
+			source = FromSiteDHCP
 		}
-		if !booters[i].Proxy {
-			return false
+		for _, name := range booters[i].Networks {
+			if other, isKnown := sources[name]; isKnown && other != source {
+				sources[name] = UnknownSource
+			} else {
+				sources[name] = source
+			}
 		}
-		isServed = true
 	}
-	return isServed
+	return sources
 }
 
 // IsElsewhere reports whether a booter has no part in booting a machine. The first argument lists the
@@ -408,13 +428,6 @@ type LoopingMachine struct {
 	Stage string    `json:"stage"` // loader, start or script
 	Count int       `json:"count"`
 	Until time.Time `json:"until"` // when serving resumes
-}
-
-// A VLANMismatch is a machine whose firmware boots with another VLAN tag than its network names.
-type VLANMismatch struct {
-	MAC     string `json:"mac"`
-	Network string `json:"network"`
-	VLAN    int    `json:"vlan"` // the tag that the machine's iPXE has reported
 }
 
 // An Announcement is the description of itself (sysinfo) that a new machine without credentials has

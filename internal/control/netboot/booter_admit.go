@@ -66,9 +66,6 @@ func (s booterScope) admit(subject string, message any) error {
 	switch m := message.(type) {
 	case *api.BooterStatus:
 		s.limitAddresses(m)
-		if err := removeWhere(&m.VLANMismatches, func(v api.VLANMismatch) (bool, error) { return s.isForeignNIC(v.MAC) }); err != nil {
-			return err
-		}
 		return removeWhere(&m.Loops, func(l api.LoopingMachine) (bool, error) { return s.isForeignNIC(l.MAC) })
 	case *[]api.BootTrace:
 		return removeWhere(m, func(t api.BootTrace) (bool, error) { return s.isForeignNIC(t.MAC) })
@@ -85,7 +82,7 @@ func (s booterScope) admit(subject string, message any) error {
 			return s.checkAnnouncer(machine)
 		}
 		return nil
-	case *api.Survey, *api.BusBurnInReport, *api.TakeRequest, *api.SetupPermitRequest, *api.SetupProgress, *api.SetupOutcome:
+	case *api.Survey, *api.BusTaskReport, *api.TakeRequest, *api.SetupPermitRequest, *api.SetupProgress, *api.SetupOutcome:
 		machine, err := s.checkMachine(subject)
 		if err != nil {
 			return err

@@ -101,7 +101,9 @@ func findMachinePower(from db.Querier, now time.Time, id string) (api.MachinePow
 	}
 	out := api.MachinePower{ID: p.id, Name: p.name, Ownership: p.ownership, State: api.PowerUnknown}
 	if p.bmc != nil {
-		return p.bmc.Power(now), nil
+		out = p.bmc.Power(now)
+		out.RunsStep, err = p.runsStep(from)
+		return out, err
 	}
 	if out.Account, err = p.describeAccount(from); err != nil {
 		return out, err
@@ -116,6 +118,14 @@ func findMachinePower(from db.Querier, now time.Time, id string) (api.MachinePow
 		}
 	}
 	return out, err
+}
+
+func (p powerTarget) runsStep(from db.Querier) (bool, error) {
+	if p.registered == nil {
+		return false, nil
+	}
+	step, err := store.FindStepWork(from, p.registered)
+	return step != nil, err
 }
 
 // findReportedBMC returns the BMC address in a machine's newest inventory, if it is well-formed.
@@ -137,12 +147,20 @@ func findReportedBMC(from db.Querier, uuid string) (string, error) {
 // PowerStates returns one page of the machines that have a BMC.
 func (s *Service) PowerStates(ctx context.Context, f api.PowerFilter) (api.Page[api.MachinePower], error) {
 	now := s.Now()
+	stepRuns, err := db.Load(ctx, s.Snapshot, "reading the runs of steps", store.FindWaitingStepRuns)
+	if err != nil {
+		return api.Page[api.MachinePower]{}, err
+	}
 	return db.QueryPage(ctx, s.DB, "listing power states", bmcList.Page(f.Paging), func(scan db.Scan) (api.MachinePower, error) {
 		b, err := store.ScanBMC(scan)
 		if err != nil {
 			return api.MachinePower{}, err
 		}
-		return b.Power(now), nil
+		p := b.Power(now)
+		if run := stepRuns[p.ID]; run != nil {
+			p.RunsStep = run.State.IsOpen()
+		}
+		return p, nil
 	})
 }
 

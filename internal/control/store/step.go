@@ -28,14 +28,17 @@ INSERT INTO step_runs (server_uuid, number, run_id, step, state, boot_key, deadl
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
 ON CONFLICT (server_uuid, number) DO UPDATE SET state = $5, deadline = $7, document = $8, output = $9`)
 	notableStepRunQuery = db.Define("steps/notable", selectStepRuns+`
-WHERE server_uuid = $1 AND (step <> '' OR state = 'pending') AND state <> 'canceled' ORDER BY number DESC LIMIT 1`)
+WHERE server_uuid = $1 AND state <> 'canceled' ORDER BY number DESC LIMIT 1`)
+	waitingWithStepsQuery = db.Define("steps/of-waiting", `
+SELECT server_uuid FROM registrations r
+WHERE state = 'awaiting_setup' AND EXISTS (SELECT 1 FROM step_runs s WHERE s.server_uuid = r.server_uuid)`)
 )
 
 // A StepRun is the stored record of one run of an operator's step.
 type StepRun struct {
 	api.StepRun
 	Number  int64  // counts the machine's runs from 1
-	BootKey string // see api.StepOrder.Boot
+	BootKey string // see api.StepOrder.BootKey
 	Lines   StepOutput
 }
 
@@ -66,7 +69,7 @@ func FindNewestStepRun(from db.Querier, uuid string) (*StepRun, error) {
 }
 
 // FindNotableStepRun returns the run that says most about a machine's readiness, or nil. That is its
-// newest run, leaving aside those that have ended and could change nothing.
+// newest run, leaving aside those that were canceled.
 func FindNotableStepRun(from db.Querier, uuid string) (*api.StepRun, error) {
 	run, found, err := db.CollectOne(from, notableStepRunQuery, []any{uuid}, scanStepRun)
 	if err != nil {
@@ -76,6 +79,21 @@ func FindNotableStepRun(from db.Querier, uuid string) (*api.StepRun, error) {
 		return nil, nil
 	}
 	return &run.StepRun, nil
+}
+
+// FindWaitingStepRuns returns the FindNotableStepRun of each machine that awaits setup and has one, by server UUID.
+func FindWaitingStepRuns(from *db.ReadTx) (map[string]*api.StepRun, error) {
+	machines, err := db.Select[string](from, waitingWithStepsQuery)
+	if err != nil {
+		return nil, err
+	}
+	runs := map[string]*api.StepRun{}
+	for _, uuid := range machines {
+		if runs[uuid], err = FindNotableStepRun(from, uuid); err != nil {
+			return nil, err
+		}
+	}
+	return runs, nil
 }
 
 // PutStepRun saves a run, and deletes the machine's runs that exceed KeptStepRuns.

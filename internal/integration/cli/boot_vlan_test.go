@@ -29,7 +29,6 @@ func TestTaggedVLANHowTo(t *testing.T) {
 
 	// The page's last section describes the state before the network names the tag.
 	f.Await(explain)
-	f.Eventually("doctor", `52:54:00:77:00:02 boots on VLAN 100, but network dev names no VLAN`)
 
 	f.Type(nameTag)
 	f.Await(list)
@@ -39,6 +38,16 @@ func TestTaggedVLANHowTo(t *testing.T) {
 	f.Succeed("rollout budget set --min-healthy 0s")
 	f.Succeed("machine label web1 network=trunk")
 	f.Succeed("module add " + f.WriteFile("network.yaml", page.Blocks("yaml")[0]) + " --wait --timeout 5m")
+}
+
+func TestPlanWarnsOfSecureBootOnAVLAN(t *testing.T) {
+	t.Parallel()
+	f := clitest.Start(t, 2, func(c *dev.Config) { c.SecureBoot = true })
+	const preview = "machine approve SIM00002 --dry-run"
+	f.Eventually(preview, "dry run")
+
+	f.Type(clitest.ConsoleSteps(clitest.ReadPage(t, "how-to/boot-on-a-tagged-vlan.md"))[0]) // names the tag
+	f.Succeed(preview, "Secure Boot is on, but on VLAN 100")
 }
 
 func TestBadVLANTagIsRefused(t *testing.T) {

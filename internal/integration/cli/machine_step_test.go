@@ -160,11 +160,13 @@ func TestStepKeepsItsPowerUnlessForced(t *testing.T) {
 	f.Succeed(runFlash)
 	f.Eventually("machine logs SIM00001", "running step flash")
 	f.Expect(cmdutil.ExitConflict, "", cycle, "step flash has not ended")
+	f.Succeed("machine power cycle --selector status=awaiting_approval --now --reason test --dry-run", "a step is running on SIM00001")
 
 	// The machine's own word protects it after the control plane has stopped waiting.
 	f.Succeed("machine step cancel SIM00001 --force", "interrupted")
 	f.EventuallyExits(cmdutil.ExitConflict, cycle+" --dry-run", "still running")
 
+	f.Succeed(cycle+" --now --dry-run", "a step is running on SIM00001")
 	f.Succeed(cycle + " --now")
 	f.Eventually("machine approve SIM00001 --dry-run", "dry run")
 	flash.wantRuns(t, 0)
