@@ -30,3 +30,55 @@ for grub in /boot/grub /boot/grub2; do
 		fi
 	fi
 done
+
+# If each disk has run without the other, each starts the array as soon as udev finds it. When udev handles both at once,
+# mdadm adds the second while it starts the first, and the kernel merges two versions of the file system into an array
+# that looks healthy. With a single udev worker in the initramfs, mdadm refuses the second disk.
+serialized=/var/lib/muster-host.initramfs
+
+serialize_initramfs_tools() {
+	mkdir -p /etc/initramfs-tools/hooks || return
+	cat >/etc/initramfs-tools/hooks/muster-mirror <<-'EOF' || return
+		#!/bin/sh
+		# Written by muster. It keeps mdadm from merging two mirror disks that have each run alone.
+		if [ "${1:-}" = prereqs ]; then
+		    echo udev
+		    exit
+		fi
+		mkdir -p "$DESTDIR/etc/udev"
+		printf '\nchildren_max=1\n' >>"$DESTDIR/etc/udev/udev.conf"
+	EOF
+	chmod 755 /etc/initramfs-tools/hooks/muster-mirror || return
+	update-initramfs -u -k all
+}
+
+serialize_dracut() {
+	mkdir -p /usr/lib/dracut/modules.d/99muster-mirror || return
+	cat >/usr/lib/dracut/modules.d/99muster-mirror/module-setup.sh <<-'EOF' || return
+		#!/bin/bash
+		# Written by muster. It keeps mdadm from merging two mirror disks that have each run alone.
+		install() {
+		    mkdir -p "$initdir/etc/udev"
+		    printf '\nchildren_max=1\n' >>"$initdir/etc/udev/udev.conf"
+		}
+	EOF
+	dracut --force --regenerate-all
+}
+
+serialize_assembly() {
+	if command -v mkinitramfs >/dev/null; then
+		serialize_initramfs_tools
+	elif command -v dracut >/dev/null; then
+		serialize_dracut
+	fi
+}
+
+# A failure must not keep the agent from starting. The next boot tries again.
+if [ ! -e $serialized ]; then
+	if serialize_assembly; then
+		sync
+		touch $serialized
+	else
+		echo "muster: cannot rebuild the initramfs; do not attach both disks after each has run alone" >&2
+	fi
+fi

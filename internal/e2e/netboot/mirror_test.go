@@ -113,6 +113,7 @@ func (l *cloudLab) installMirror(hostname string) (nodeID string) {
 	id := l.installNode(hostname, "--disks", l.m.DiskSerial(0)+","+l.m.DiskSerial(1))
 	l.expectMirror(`\[UU\]`)
 	l.expect("df -BM --output=size /", `\b1[12]\d\dM`)
+	l.expect("ls /var/lib/muster-host.initramfs", ``)
 	l.expect("sudo grep -F 'Invalid cloud-config' /var/log/cloud-init.log || echo none", `^none`)
 	return id
 }
