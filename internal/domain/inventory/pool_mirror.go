@@ -73,7 +73,10 @@ func (p *Pool) IsLastOfMirror(identity string) bool {
 		return false
 	}
 	g, member := p.Find(identity)
-	return member != nil && member.State == MemberOnline && !member.Incoming && g.firstMissing() != nil
+	if member == nil {
+		return false
+	}
+	return member.State == MemberOnline && !member.Incoming && g.firstMissing() != nil
 }
 
 // FitBlocker returns the reason why the size or the sectors of the disk d keep it from replacing old, or "".
