@@ -130,7 +130,9 @@ func findBooterOf(from db.Querier, m *store.Machine) (*api.BooterStatus, error) 
 // checkBooterCanServe returns a problem if the booter, which may be nil, would reject a cloud image's manifest.
 // The setup would then wait for the image until its deadline.
 func checkBooterCanServe(booter *api.BooterStatus, image api.Image) error {
-	if booter == nil || booter.Capability >= api.ImageNeedsCapability {
+	// A release reports its version, so a status without one is no evidence of an old booter.
+	isOld := booter != nil && booter.Version != "" && booter.Capability < api.ImageNeedsCapability
+	if !isOld {
 		return nil
 	}
 	for _, v := range image.Variants {

@@ -69,13 +69,13 @@ func TestSetupWaitsForABooterThatCanReadTheManifest(t *testing.T) {
 	image.Digest, image.AddedAt, image.Variants[0].System = "", nil, &api.ImageSystem{MemoryMiB: 256}
 	_, err := p.Admin.AddImage(t.Context(), image, true)
 	p.OK(err)
-	p.OK(p.Booter.ReportBooter(t.Context(), api.BooterStatus{Booter: "b1"}))
+	p.OK(p.Booter.ReportBooter(t.Context(), api.BooterStatus{Booter: "b1", Version: "0.1.0"}))
 	m := installable(p, 1)
 
 	_, err = approveInstall(m, api.SetupRequest{Image: "rocky"})
 	wantRefusal(p, "booter b1 is too old to serve rocky", err)
 
-	p.OK(p.Booter.ReportBooter(t.Context(), api.BooterStatus{Booter: "b1", Capability: api.Capability}))
+	p.OK(p.Booter.ReportBooter(t.Context(), api.BooterStatus{Booter: "b1", Version: "0.2.0", Capability: api.Capability}))
 	if _, err := approveInstall(m, api.SetupRequest{Image: "rocky"}); err != nil {
 		t.Errorf("approving after the booter's upgrade: %v", err)
 	}
