@@ -35,7 +35,12 @@ func newFakeMirror(t *testing.T) fakeMirror {
 		Log: slog.New(slog.DiscardHandler), Root: root, Dev: filepath.Join(root, "dev"), Sys: os.DirFS(filepath.Join(root, "sys")),
 		Proc: fstest.MapFS{"self/mountinfo": {Data: []byte("25 1 0:31 / / rw - btrfs /dev/md127 rw\n")}},
 	}}}}
-	f.write("sys/class/block/md127/md/level", "raid1")
+	if err := os.MkdirAll(filepath.Join(root, "sys/class/block"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Symlink("../../block/md127", filepath.Join(root, "sys/class/block/md127")); err != nil {
+		t.Fatal(err)
+	}
 	for name, value := range map[string]string{
 		"level": "raid1", "metadata_version": "1.0", "raid_disks": "2", "component_size": "3072", "sync_action": "idle",
 	} {
