@@ -169,7 +169,7 @@ func cutPowerFields(d *dialog, q *api.PowerRequest) []string {
 	q.Force = d.checkbox(field{
 		Name:  "force",
 		Label: "Ignore the disruption budget",
-		Help:  "Also cuts the power of nodes that are not drained, and during a step, which may be writing firmware. " +
+		Help: "Also cuts the power of nodes that are not drained, and during a step, which may be writing firmware. " +
 			"The override is recorded in the audit log.",
 	}, false)
 	q.Reason = d.text(field{Name: "reason", Label: "Reason", Help: "It is recorded in the audit log."})
