@@ -60,7 +60,7 @@ var rules = []rule{
 	{from: []string{"..."}, deny: []string{"internal/cli/clitest"}},
 	// What commands share knows no command.
 	{from: []string{"internal/cli/cmdutil", "internal/cli/find", "internal/cli/trait"}, deny: []string{"internal/cli/..."},
-		except: []string{"internal/cli/cmdutil", "internal/cli/trait"}},
+		except: []string{"internal/cli/cmdutil", "internal/cli/trait", "internal/cli/moduledir"}},
 	{from: []string{"internal/domain/..."}, deny: []string{"..."}, except: []string{"internal/domain/...", "internal/proto/...", "api/..."}},
 	{from: []string{"internal/proto/..."}, deny: []string{"..."}, except: []string{"internal/proto/...", "api/..."}},
 	{from: []string{"internal/sys/..."}, deny: []string{"..."}, except: []string{"internal/sys/..."}},

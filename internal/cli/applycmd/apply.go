@@ -99,7 +99,7 @@ func readManifests(a *cmdutil.App, paths []string) (*manifest.Set, error) {
 			if len(text) > api.MaxApplyBytes {
 				return nil, cmdutil.Usagef("cannot apply %s: it is larger than %d MiB", name, api.MaxApplyBytes>>20)
 			}
-			documents += set.AddWithSources(name, text, a.SourceReader(file, sources))
+			documents += set.AddWithSources(name, text, func(file string) module.SourceReader { return a.SourceReader(file, sources) })
 		}
 		if documents == 0 && len(set.Errors) == 0 {
 			return nil, cmdutil.Usagef("cannot apply %s: it contains no YAML or JSON documents", path)
@@ -107,6 +107,9 @@ func readManifests(a *cmdutil.App, paths []string) (*manifest.Set, error) {
 	}
 	if len(set.Errors) > 0 {
 		return nil, cmdutil.InvalidInput("the configuration", set.Errors)
+	}
+	for _, warning := range set.Warnings {
+		a.Warn(a.Stderr, "%s", warning)
 	}
 	return set, nil
 }

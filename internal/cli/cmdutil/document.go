@@ -7,6 +7,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/api/strictjson"
+	"muster.internal/internal/cli/moduledir"
 )
 
 // A Document is a file with a module or a declaration.
@@ -16,6 +17,8 @@ type Document struct {
 	// Prefix is the JSON path of the module or declaration within Text. It is set if Text is the saved
 	// output of a command, which wraps the module or declaration in another object.
 	Prefix string
+
+	expansion *moduledir.Expansion // set for a module with variables, whose fields can come from several files
 }
 
 // Unwrap records that the module or declaration is nested in d, at the JSON path given by prefix, so
@@ -39,6 +42,9 @@ func (d Document) Locate(err error) error {
 	errs := api.DocumentErrors(err)
 	if len(errs) == 0 || d.Name == "" {
 		return err
+	}
+	if d.expansion != nil {
+		return InvalidInput(d.Name, d.expansion.Locate(errs...))
 	}
 	if d.Prefix != "" {
 		for i := range errs {

@@ -14,9 +14,12 @@ import (
 	"slices"
 	"strings"
 
+	"go.yaml.in/yaml/v3"
+
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
+	"muster.internal/internal/cli/moduledir"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/shipped"
 	"muster.internal/internal/proto/textfile"
@@ -189,6 +192,10 @@ func (a *App) ReadModule(file string) (m module.Module, d Document, err error) {
 	if err != nil {
 		return m, d, err
 	}
+	if root := parseMapping(d.Text); root != nil && (moduledir.Document{File: d.Name, Root: root}).UsesVariables() {
+		m, err = a.expandModule(&d, moduledir.Document{File: d.Name, Root: root})
+		return m, d, err
+	}
 	text, err := unwrapModuleVersion(&d)
 	if err != nil {
 		return m, d, err
@@ -196,7 +203,47 @@ func (a *App) ReadModule(file string) (m module.Module, d Document, err error) {
 	m, err = module.ParseWith(d.Name, text, func(converted []byte) (module.Module, []resource.FieldError) {
 		return shipped.Decode(converted, a.SourceReader(file, nil))
 	})
+	a.WarnOfJinja(d.Name, m.Resources)
 	return m, d, d.Locate(err)
+}
+
+// parseMapping returns the root of text, or nil if text is anything but one YAML or JSON mapping.
+func parseMapping(text []byte) *yaml.Node {
+	var document, second yaml.Node
+	in := yaml.NewDecoder(bytes.NewReader(text))
+	if in.Decode(&document) != nil {
+		return nil
+	}
+	hasSecond := in.Decode(&second) != io.EOF && (second.IsZero() || second.Content[0].Tag != "!!null")
+	if hasSecond || document.Content[0].Kind != yaml.MappingNode {
+		return nil
+	}
+	return document.Content[0]
+}
+
+// expandModule returns the plain module that a definition with variables describes.
+func (a *App) expandModule(d *Document, definition moduledir.Document) (module.Module, error) {
+	if definition.IsBase() {
+		return module.Module{}, WithHint(Usagef("%s has no name, so it is only a base for other modules", d.Name),
+			fmt.Sprintf("to use it, add a file such as: {module: NAME, from: %s, vars: {}}", filepath.Dir(d.Name)))
+	}
+	expansion, errs := moduledir.Expand(definition, func(file string) module.SourceReader { return a.SourceReader(file, nil) })
+	if len(errs) > 0 {
+		return module.Module{}, InvalidInput(d.Name, errs)
+	}
+	for _, warning := range expansion.Warnings {
+		a.Warn(a.Stderr, "%s", warning)
+	}
+	a.WarnOfJinja(d.Name, expansion.Module.Resources)
+	d.expansion = expansion
+	return expansion.Module, nil
+}
+
+// WarnOfJinja warns of each plain template among the resources of a file that has a Jinja statement.
+func (a *App) WarnOfJinja(file string, resources []resource.Resource) {
+	for _, warning := range moduledir.TemplateWarnings(resources) {
+		a.Warn(a.Stderr, "%s: %s", file, warning)
+	}
 }
 
 // unwrapModuleVersion returns the module definition in d. If d holds the output of "module show -o json"

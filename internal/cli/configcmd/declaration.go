@@ -184,6 +184,7 @@ func readDeclaration(a *cmdutil.App, file string) (d resource.Declaration, from 
 		return d, from, err
 	}
 	d, err = resource.ParseRemote(from.Name, text)
+	a.WarnOfJinja(from.Name, d.Resources)
 	return d, from, from.Locate(err)
 }
 

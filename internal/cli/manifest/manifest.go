@@ -15,6 +15,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/api/strictjson"
+	"muster.internal/internal/cli/moduledir"
 	"muster.internal/internal/domain/shipped"
 )
 
@@ -23,6 +24,8 @@ type Set struct {
 	api.Configuration
 	// Errors lists the invalid fields, each as "FILE:LINE: FIELD".
 	Errors []api.FieldError
+	// Warnings describes what is valid but probably a mistake. Each starts with a file.
+	Warnings []string
 
 	sources map[string]source // by path in the configuration, such as "modules[2]"
 	defined map[string]source // by kind and name, such as "module web"; detects duplicate definitions
@@ -32,12 +35,17 @@ type Set struct {
 type source struct {
 	file   string
 	node   *yaml.Node
-	prefix string              // the key that the object is nested under, if any
-	read   module.SourceReader // reads the files that a module refers to; may be nil
+	prefix string           // the key that the object is nested under, if any
+	open   moduledir.Opener // gives access to the files that a module refers to
+	// expansion is set for a module with variables, whose fields can come from several files.
+	expansion *moduledir.Expansion
 }
 
 // locate rewrites the field of each error, which is a path within the object, as "FILE:LINE: FIELD".
 func (s source) locate(errs ...resource.FieldError) []api.FieldError {
+	if s.expansion != nil {
+		return s.expansion.Locate(errs...)
+	}
 	for i, e := range errs {
 		errs[i].Field = strictjson.Join(s.prefix, e.Field)
 	}
@@ -54,16 +62,18 @@ func (s *Set) reportf(at source, field, format string, args ...any) {
 
 // Add parses a file of YAML or JSON documents and returns how many it contains.
 // Problems are added to s.Errors.
-func (s *Set) Add(file string, text []byte) int { return s.AddWithSources(file, text, nil) }
+func (s *Set) Add(file string, text []byte) int {
+	return s.AddWithSources(file, text, func(string) module.SourceReader { return nil })
+}
 
-// AddWithSources is like Add. If read is not nil, modules can refer to files.
-func (s *Set) AddWithSources(file string, text []byte, read module.SourceReader) int {
+// AddWithSources is like Add. Through open, modules can refer to other files.
+func (s *Set) AddWithSources(file string, text []byte, open moduledir.Opener) int {
 	if s.sources == nil {
 		s.sources, s.defined = map[string]source{}, map[string]source{}
 	}
 	documents, err := splitDocuments(text)
 	for _, node := range documents {
-		s.addDocument(source{file: file, node: node, read: read})
+		s.addDocument(source{file: file, node: node, open: open})
 	}
 	if err != nil {
 		s.report(source{file: file}, resource.ReadError(err))
@@ -73,6 +83,10 @@ func (s *Set) AddWithSources(file string, text []byte, read module.SourceReader)
 
 // addDocument adds the object in one document to s. The document's top-level keys decide its kind.
 func (s *Set) addDocument(at source) {
+	if d := (moduledir.Document{File: at.file, Root: at.node}); d.UsesVariables() {
+		s.addModuleWithVariables(at, d)
+		return
+	}
 	text, err := resource.NodeToJSON(at.node)
 	if err != nil {
 		s.report(at, resource.ReadError(err))
@@ -126,8 +140,29 @@ type ExpectedMachineDocument struct {
 }
 
 func (s *Set) addModule(at source, text []byte) {
-	m, errs := shipped.Decode(text, at.read)
+	m, errs := shipped.Decode(text, at.open(at.file))
 	s.report(at, errs...)
+	s.keepModule(at, m)
+}
+
+func (s *Set) addModuleWithVariables(at source, d moduledir.Document) {
+	d.TouchSources(at.open)
+	if d.IsBase() {
+		return
+	}
+	expansion, errs := moduledir.Expand(d, at.open)
+	s.Errors = append(s.Errors, errs...)
+	s.Warnings = append(s.Warnings, expansion.Warnings...)
+	if len(errs) == 0 {
+		at.expansion = expansion
+		s.keepModule(at, expansion.Module)
+	}
+}
+
+func (s *Set) keepModule(at source, m module.Module) {
+	for _, warning := range moduledir.TemplateWarnings(m.Resources) {
+		s.Warnings = append(s.Warnings, at.file+": "+warning)
+	}
 	if s.define(at, "module "+m.Name) {
 		s.sources[fmt.Sprintf("modules[%d]", len(s.Modules))] = at
 		s.Modules = append(s.Modules, m)

@@ -41,7 +41,7 @@ A command for one PLACEMENT also takes the name of a module that has only one.`)
 			placementRestart(a), find.FirstArgument(a, find.Module, moduleUse(a)), find.FirstArgument(a, find.Module, moduleRm(a))),
 		cmdutil.NewSection("Placement", placementMove(a), placementRelease(a)),
 		cmdutil.NewSection("Virtual machine", guestStop(a), guestStart(a), guestConsole(a)),
-		cmdutil.Rare(placementMoves(a), placementHooks(a), claimCmd(a)))
+		cmdutil.Rare(moduleRender(a), placementMoves(a), placementHooks(a), claimCmd(a)))
 	a.Complete(c, completeModulesAndPlacements, "MODULE|PLACEMENT")
 	a.Complete(c, completeVersions, "VERSION", "--version")
 	return a.Complete(c, cmdutil.CompleteModules, "NAME")
@@ -73,7 +73,8 @@ With ports: {from: N, to: M}, each placement is assigned its own port, available
 {{ placement.port }}.
 
 FILE can also be a directory with a module.yaml, whose files may then take their content
-from the directory: {path: /usr/local/bin/start, source: start.sh}.
+from the directory: {path: /usr/local/bin/start, source: start.sh}. It can have variables,
+Jinja templates, conditions and loops; see docs/how-to/replace-ansible-roles.md.
 
 A module cannot contain actions or literal secrets. Grant the node a credential with
 "muster machine credential grant" and refer to it in the template of a "secret" file.
@@ -278,6 +279,29 @@ func printDefinition(a *cmdutil.App, comment string, m module.Module) error {
 	}
 	m.Version = 0
 	return yamlfmt.Write(a.Stdout, m)
+}
+
+func moduleRender(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "render FILE",
+		Short: "Print a module with its variables and templates expanded",
+		Long: `Check a module's file or directory, and print the plain module that "muster module add"
+would send: with its vars, conditions, loops and Jinja templates expanded. muster's own
+variables, such as {{ node.hostname }}, remain. The command needs no control plane.`,
+		Example:     `  muster module render web.yaml`,
+		Annotations: trait.Set(trait.ReadOnly),
+		Args:        cmdutil.ExactArgs("FILE"),
+		RunE: func(_ *cobra.Command, args []string) error {
+			m, _, err := a.ReadModule(args[0])
+			if err != nil {
+				return err
+			}
+			if a.Structured() {
+				return a.WriteStructured(a.Stdout, m)
+			}
+			return yamlfmt.Write(a.Stdout, m)
+		},
+	}
 }
 
 func moduleUse(a *cmdutil.App) *cobra.Command {
