@@ -58,6 +58,8 @@ var rules = []rule{
 	{from: []string{"internal/cli/..."}, exempt: []string{"internal/cli/clitest"}, deny: []string{control + "/..."}, except: []string{control}},
 	// Only tests use the fixture of the CLI.
 	{from: []string{"..."}, deny: []string{"internal/cli/clitest"}},
+	// A template can run without limit, so only the CLI renders Jinja. The rules above keep it from the other programs.
+	{from: []string{"..."}, exempt: []string{"internal/cli/moduledir"}, deny: []string{"internal/cli/jinja"}},
 	// What commands share knows no command.
 	{from: []string{"internal/cli/cmdutil", "internal/cli/find", "internal/cli/trait"}, deny: []string{"internal/cli/..."},
 		except: []string{"internal/cli/cmdutil", "internal/cli/trait", "internal/cli/moduledir"}},

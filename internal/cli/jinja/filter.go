@@ -344,11 +344,13 @@ func regexSearch(s string, c *call) any {
 		return match[0]
 	}
 	return listOf(mapped(groups, func(group any) string {
-		i, err := strconv.Atoi(strings.TrimPrefix(text(group), `\`))
-		if err != nil || i >= len(match) {
-			fail("regex_search: the pattern has no group with the number %s", repr(group))
+		for i := range match {
+			if text(group) == `\`+strconv.Itoa(i) {
+				return match[i]
+			}
 		}
-		return match[i]
+		fail("regex_search: the pattern has no group with the number %s", repr(group))
+		return ""
 	}))
 }
 

@@ -223,3 +223,12 @@ func TestBcrypt(t *testing.T) {
 		t.Errorf("password_hash returned %s, want %s", got, want)
 	}
 }
+
+func TestReferenceListsEveryFilterAndTest(t *testing.T) {
+	page := readFile(t, "../../../docs/reference/module-directories.md")
+	for _, names := range [][]string{jinja.FilterNames(), jinja.TestNames()} {
+		if want := "| `" + strings.Join(names, "`, `") + "`"; !strings.Contains(page, want) {
+			t.Errorf("the reference lacks the list %s", want)
+		}
+	}
+}

@@ -12,9 +12,9 @@ import (
 
 // These names cannot occur in a template. They stand for syntax that gonja's parser lacks or misreads.
 const (
-	conditionalName = "if else" // a function of the value, the condition and any alternative
-	testPrefix      = "is "     // a filter that applies a test
-	negatedPrefix   = "is not "
+	conditionalName = "if-else" // a function of the value, the condition and any alternative
+	testPrefix      = "is:"     // a filter that applies a test
+	negatedPrefix   = "is-not:"
 )
 
 // parseExpression parses an expression, or several that are separated by commas as a tuple.
@@ -32,8 +32,11 @@ func parseExpression(list []*tokens.Token) nodes.Expression {
 		}
 		fail("invalid expression near %q", near)
 	}
-	if err != nil || !p.End() {
-		fail("invalid expression")
+	if err != nil {
+		fail("invalid expression: %v", err)
+	}
+	if !p.End() {
+		fail("the brackets of the expression are not balanced")
 	}
 	return expression
 }

@@ -71,10 +71,12 @@ func (r *renderer) scan(start Position, source string, rules syntax) (pieces []p
 	addText := func(end int, sign string, isBlock bool) {
 		text := source[offset:end]
 		indentation := source[strings.LastIndexByte(source[:end], '\n')+1 : end]
+		startsLine := strings.TrimSpace(indentation) == ""
+		isStripped := isBlock && rules.lstripBlocks && startsLine
 		switch {
 		case sign == "-":
 			text = strings.TrimRightFunc(text, unicode.IsSpace)
-		case sign == "" && isBlock && rules.lstripBlocks && strings.TrimSpace(indentation) == "":
+		case sign == "" && isStripped:
 			text = strings.TrimSuffix(text, indentation)
 		}
 		if text != "" {

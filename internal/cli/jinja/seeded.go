@@ -44,10 +44,10 @@ func passwordHash(password string, c *call) any {
 		if givenRounds != nil {
 			cost = integer(givenRounds)
 		}
-		rawSalt, err := bcrypt.Base64Decode([]byte(salt))
-		if err != nil || len(salt) != 22 {
+		if len(salt) != 22 {
 			fail("password_hash with bcrypt takes a salt of 22 characters")
 		}
+		rawSalt, _ := bcrypt.Base64Decode([]byte(salt)) // saltPattern is its alphabet
 		hash, err := bcrypt.GenerateFromPasswordSalt([]byte(password), rawSalt, cost)
 		if err != nil {
 			fail("password_hash: %v", err)

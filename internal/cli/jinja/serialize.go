@@ -138,7 +138,8 @@ func (w *yamlWriter) writeFolded(scalar string, margin int) {
 	indentation, isQuoted := strings.Repeat(" ", margin), scalar[0] == '"' || scalar[0] == '\''
 	for i, c := range scalar {
 		isInside := !isQuoted || 1 < i && i < len(scalar)-2
-		canBreak := c == ' ' && isInside && scalar[i-1] != ' ' && w.column() > w.width
+		isFirstSpace := c == ' ' && scalar[i-1] != ' '
+		canBreak := isFirstSpace && isInside && w.column() > w.width
 		switch {
 		case canBreak && scalar[i+1] != ' ':
 			w.WriteString("\n" + indentation)

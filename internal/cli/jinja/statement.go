@@ -47,7 +47,8 @@ func (r *renderer) renderSource(at Position, source string, rules syntax) string
 	if rules == fileSyntax {
 		source = strings.ReplaceAll(source, "\r\n", "\n")
 		var hasHeader bool
-		if source, hasHeader = r.rules.readHeader(source); hasHeader {
+		source, hasHeader = r.rules.readHeader(source)
+		if hasHeader {
 			at.Line++
 		}
 	}

@@ -52,8 +52,8 @@ func (x *expander) expandFields(at place, n *yaml.Node, t reflect.Type) *yaml.No
 			if key.Value != "template" && strings.Contains(value.Value, "{%") {
 				x.warn(at.file, value, "%s contains {%%, which is kept as text; statements work in vars and in .j2 files", key.Value)
 			}
-			if value = x.expandFields(at, value, fieldType(t, key.Value)); value != nil {
-				expanded.Content = append(expanded.Content, key, value)
+			if entry := x.expandFields(at, value, fieldType(t, key.Value)); entry != nil {
+				expanded.Content = append(expanded.Content, key, entry)
 			}
 		}
 	case n.Tag == "!!str" && strings.Contains(n.Value, "{{"):
@@ -126,7 +126,8 @@ func (x *expander) expandContent(at place, file *yaml.Node) {
 		if !slices.Contains(contentFields, key.Value) || value.Tag != "!!str" {
 			continue
 		}
-		if given = append(given, key.Value); len(given) > 1 {
+		given = append(given, key.Value)
+		if len(given) > 1 {
 			x.report(errorAt(at.file, key, "the file has both %s and %s", given[0], given[1]))
 		}
 

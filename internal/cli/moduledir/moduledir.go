@@ -42,7 +42,8 @@ func (d Document) UsesVariables() bool {
 	}
 	return slices.ContainsFunc(resourceNodes(d.Root), func(r *yaml.Node) bool {
 		source := field(field(r, "file"), "template_source")
-		return field(r, "when") != nil || field(r, "loop") != nil || source != nil && isJinja(source.Value)
+		hasJinja := source != nil && isJinja(source.Value)
+		return hasJinja || field(r, "when") != nil || field(r, "loop") != nil
 	})
 }
 
@@ -185,7 +186,11 @@ func (x *expander) readLayers(d Document) error {
 		}
 
 		file := filepath.Join(filepath.Dir(d.File), from.Value, module.DirectoryFile)
-		text, err := x.open(file)(".", module.DirectoryFile)
+		read := x.open(file)
+		if read == nil {
+			return errorAt(d.File, from, "from cannot be used here")
+		}
+		text, err := read(".", module.DirectoryFile)
 		if err != nil {
 			return errorAt(d.File, from, "from: cannot read %s: %v", file, err)
 		}

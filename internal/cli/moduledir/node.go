@@ -163,7 +163,8 @@ func toNode(value any, t reflect.Type, line int) *yaml.Node {
 		return mapping
 	case string:
 		number, err := strconv.Atoi(value)
-		if err == nil && !hasOwnSyntax && (reflect.Zero(t).CanInt() || reflect.Zero(t).CanUint()) {
+		wantsNumber := reflect.Zero(t).CanInt() || reflect.Zero(t).CanUint()
+		if err == nil && wantsNumber && !hasOwnSyntax {
 			return toNode(number, t, line)
 		}
 		return textNode(value, line)

@@ -19,7 +19,8 @@ func (x *expander) expandResources(at place, list []*yaml.Node) (expanded []*yam
 		items, err := loopItems(at, n)
 		if err != nil {
 			// As in Ansible, the condition can protect the loop, as in "when: users is defined".
-			if holds, conditionErr := conditionHolds(at, n); conditionErr != nil || holds {
+			holds, conditionErr := conditionHolds(at, n)
+			if isSkipped := conditionErr == nil && !holds; !isSkipped {
 				x.report(err)
 			}
 			continue

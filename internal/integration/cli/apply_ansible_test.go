@@ -30,12 +30,20 @@ func TestAnsibleHowTo(t *testing.T) {
 func TestReplaceAnsibleRolesHowTo(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 1)
-	if err := os.CopyFS(filepath.Join(f.Dir, "examples"), os.DirFS("../../../examples")); err != nil {
-		t.Fatal(err)
+	typeGuide(t, f, "how-to/replace-ansible-roles.md")
+	f.Succeed("machine config show web1 --all", "file:/etc/nginx/conf.d/shop.conf", "service:nginx")
+	f.Succeed("apply -f fleet", "no changes")
+}
+
+func TestJinjaInAPlainTemplateDrawsAWarning(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	const resources = "resources: [{file: {path: /a, template: '{% if a %}'}}]"
+	module := f.WriteFile("module.yaml", "module: a\nplace: {each_node: true}\n"+resources)
+	declaration := f.WriteFile("own.yaml", resources)
+	for _, command := range []string{"module add " + module, "apply -f " + module, "machine config set web1 " + declaration} {
+		f.Succeed(command+" --dry-run", `warning: .*file:/a contains \{%`)
 	}
-	f.Shell("mkdir .ssh; echo ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f >.ssh/id_ed25519.pub")
-	f.FollowPage(clitest.ReadPage(t, "how-to/replace-ansible-roles.md"))
-	f.Succeed("machine config show web1 --all", "user:alice", "service:nginx")
 }
 
 func TestAnsibleDoesNotRunReportedText(t *testing.T) {

@@ -14,15 +14,19 @@ import (
 	"muster.internal/internal/domain/shipped"
 )
 
-// TestGitHowTo writes the page's files and runs its commands, in order.
 func TestGitHowTo(t *testing.T) {
 	t.Parallel()
-	page := clitest.ReadPage(t, "how-to/manage-a-fleet-from-git.md").Text
-	f := clitest.StartNodes(t, 2)
-	commands := 0
-	for _, block := range regexp.MustCompile("(?s)```(yaml|console)\n(.*?)```").FindAllStringSubmatch(page, -1) {
-		if block[1] == "yaml" {
-			name, _, _ := strings.Cut(strings.TrimPrefix(block[2], "# "), "\n")
+	if commands := typeGuide(t, clitest.StartNodes(t, 2), "how-to/manage-a-fleet-from-git.md"); commands < 9 {
+		t.Errorf("ran only %d commands", commands)
+	}
+}
+
+// typeGuide writes a page's files and runs its commands, in order. Each file starts with its name in a comment.
+func typeGuide(t *testing.T, f *clitest.Fleet, pageName string) (commands int) {
+	page := clitest.ReadPage(t, pageName).Text
+	for _, block := range regexp.MustCompile("(?s)```(yaml|jinja|console)\n(.*?)```").FindAllStringSubmatch(page, -1) {
+		if block[1] != "console" {
+			name := strings.Fields(block[2])[1]
 			if err := os.MkdirAll(filepath.Join(f.Dir, filepath.Dir(name)), 0o755); err != nil {
 				t.Fatal(err)
 			}
@@ -48,9 +52,7 @@ func TestGitHowTo(t *testing.T) {
 			f.Type(typed)
 		}
 	}
-	if commands < 9 {
-		t.Errorf("ran only %d commands", commands)
-	}
+	return commands
 }
 
 func TestHarmfulChangesNeedConfirmation(t *testing.T) {

@@ -105,8 +105,8 @@ func (e *engine) lookUp(ctx context.Context, nameOrID string) (*containerInfo, e
 	ctx, cancel := context.WithTimeout(ctx, engineTimeout)
 	defer cancel()
 	result, err := e.api.ContainerInspect(ctx, nameOrID, client.ContainerInspectOptions{})
-	// Podman 4.3 fails if the container's process ends while it reads /proc/PID/cgroup.
-	for retries := 3; retries > 0 && err != nil && strings.Contains(err.Error(), "/proc/"); retries-- {
+	// Podman 4.3 answers with status 500 if the container's process ends while it reads /proc/PID/cgroup.
+	for retries := 3; retries > 0 && errdefs.IsInternal(err); retries-- {
 		result, err = e.api.ContainerInspect(ctx, nameOrID, client.ContainerInspectOptions{})
 	}
 	if err != nil {
