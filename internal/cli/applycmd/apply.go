@@ -108,7 +108,7 @@ func readManifests(a *cmdutil.App, paths []string) (*manifest.Set, error) {
 	if len(set.Errors) > 0 {
 		return nil, cmdutil.InvalidInput("the configuration", set.Errors)
 	}
-	for _, warning := range set.Warnings {
+	for _, warning := range set.Warnings() {
 		a.Warn(a.Stderr, "%s", warning)
 	}
 	return set, nil

@@ -137,7 +137,11 @@ func (a *App) SourceReader(file string, used map[string]bool) module.SourceReade
 		return nil
 	}
 	return func(dir, name string) ([]byte, error) {
+		isSibling := dir != "."
 		dir = filepath.Join(filepath.Dir(a.Abs(file)), filepath.FromSlash(dir))
+		if _, err := os.Readlink(dir); err == nil && isSibling {
+			return nil, errors.New("the directory is a symbolic link")
+		}
 		name = filepath.FromSlash(name)
 		if used != nil && name != module.DirectoryFile {
 			used[filepath.Join(dir, name)] = true

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -29,6 +30,7 @@ var ansibleNames = map[string]string{
 	"group_names":                  "{{ node.labels.KEY }}",
 	"groups":                       "{{ peers.addresses }} or {{ module.NAME.addresses }}",
 	"hostvars":                     "{{ peers.hosts }} or {{ module.NAME.hosts }}",
+	"vars":                         "the variable's own name",
 	"lookup":                       "{% include %} for a file, or {{ secret_NAME }} for a secret",
 }
 
@@ -149,13 +151,20 @@ func (s scope) evaluateAll(list []nodes.Expression) (values []any) {
 	return values
 }
 
+// lateKey matches a further part of a late variable's name, such as the key of a label.
+var lateKey = regexp.MustCompile(`^[\w./-]+$`)
+
 // item returns an entry of a map or an element of a list, or else an undefined.
 func item(container, key any) any {
 	switch container := container.(type) {
 	case undefined:
 		return container // Ansible allows "a.b.c | default(1)" without an a.
 	case late:
-		return container + "." + late(text(key))
+		name, isText := key.(string)
+		if !isText || !lateKey.MatchString(name) {
+			failLate(string(container))
+		}
+		return container + "." + late(name)
 	case map[string]exec.Macro: // an imported template
 		if macro, found := container[text(key)]; found {
 			return macro

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 )
 
 // A filter computes a value from its input and its arguments.
@@ -44,16 +45,17 @@ var filters map[string]filter
 
 func init() {
 	filters = map[string]filter{
-		"default":   withDefault,
-		"d":         withDefault,
-		"mandatory": func(v any, _ *call) any { return defined(v) },
-		"ternary":   ternary,
-		"bool":      toBool,
-		"int":       toInteger,
-		"float":     toFloat,
-		"string":    func(v any, _ *call) any { return text(v) },
-		"safe":      func(v any, _ *call) any { return text(v) },
-		"round":     round,
+		"default":    withDefault,
+		"d":          withDefault,
+		"mandatory":  func(v any, _ *call) any { return defined(v) },
+		"ternary":    ternary,
+		"bool":       toBool,
+		"int":        toInteger,
+		"float":      toFloat,
+		"string":     func(v any, _ *call) any { return text(v) },
+		"safe":       func(v any, _ *call) any { return text(v) },
+		"type_debug": pythonType,
+		"round":      round,
 		"abs": func(v any, _ *call) any {
 			if number(v) < 0 {
 				return arithmetic("-", 0, v)
@@ -122,23 +124,36 @@ func onText(f func(string, *call) any) filter {
 	return func(v any, c *call) any { return f(text(v), c) }
 }
 
+// optionalLate matches a late variable that a node can lack. For those, the control plane has a default filter too.
+var optionalLate = regexp.MustCompile("^" + lateStart + `((?:node\.labels|values)\.[\w./-]+)` + lateEnd + "$")
+
 func withDefault(v any, c *call) any {
 	fallback, alsoIfEmpty := c.optional("default_value", ""), truth(c.optional("boolean", false))
 	switch v := v.(type) {
 	case undefined:
 		return fallback
-	case late:
-		// The control plane has this filter too, for the variables that a node can lack.
-		canBeMissing := strings.HasPrefix(string(v), "node.labels.") || strings.HasPrefix(string(v), "values.")
-		if !canBeMissing || alsoIfEmpty {
-			failLate(string(v))
+	case late, string:
+		if match := optionalLate.FindStringSubmatch(fragment(v)); match != nil && !alsoIfEmpty {
+			return late(match[1] + " | default " + strconv.Quote(text(fallback)))
 		}
-		return v + late(" | default "+strconv.Quote(text(fallback)))
+		if name, isLate := v.(late); isLate {
+			failLate(string(name))
+		}
 	}
 	if alsoIfEmpty && !truth(v) {
 		return fallback
 	}
 	return v
+}
+
+func pythonType(v any, _ *call) any {
+	switch known(v).(type) {
+	case int:
+		return "int"
+	case float64:
+		return "float"
+	}
+	return map[string]string{"null": "NoneType", "a boolean": "bool", "text": "str", "a list": "list", "a map": "dict"}[typeName(v)]
 }
 
 func ternary(v any, c *call) any {
@@ -171,6 +186,9 @@ func toInteger(v any, c *call) any {
 		}
 	}
 	if f, isNumber := parseFloat(v); isNumber {
+		if math.Abs(f) >= math.MaxInt64 {
+			fail("%s is too large for a whole number", text(v))
+		}
 		return int(f)
 	}
 	return fallback
@@ -293,6 +311,11 @@ func dirname(s string, _ *call) any {
 	return directory
 }
 
+var unicodeClass = regexp.MustCompile(`\\[wWbB]`)
+
+// pythonSyntax rewrites what RE2 spells differently. It leaves an escaped backslash or brace alone.
+var pythonSyntax = strings.NewReplacer(`\\`, `\\`, `\{`, `\{`, `\Z`, `\z`, "{,", "{0,")
+
 // compilePattern compiles a regular expression that will be applied to subject, and takes its options from c.
 func compilePattern(pattern, subject string, c *call) *regexp.Regexp {
 	flags := ""
@@ -304,7 +327,11 @@ func compilePattern(pattern, subject string, c *call) *regexp.Regexp {
 	} else if strings.Contains(pattern, "$") && strings.HasSuffix(subject, "\n") {
 		fail("%s: in Python, $ also matches before a final line break, which is not supported; apply trim first", c.name)
 	}
-	compiled, err := regexp.Compile(flags + strings.ReplaceAll(pattern, `\Z`, `\z`))
+	isASCII := len(subject) == utf8.RuneCountInString(subject)
+	if !isASCII && unicodeClass.MatchString(pattern) {
+		fail(`%s: \w and \b are supported only on ASCII text`, c.name)
+	}
+	compiled, err := regexp.Compile(flags + pythonSyntax.Replace(pattern))
 	if err != nil {
 		fail("%s: %v", c.name, err)
 	}
@@ -322,13 +349,21 @@ func regexReplace(s string, c *call) any {
 		fail("regex_replace: %q also matches empty text; start it with ^, or write + in place of *", pattern)
 	}
 	return compiled.ReplaceAllString(s, replacementEscape.ReplaceAllStringFunc(replacement, func(escape string) string {
+		group := func(name string) string {
+			number, err := strconv.Atoi(name)
+			isNumbered := err == nil && number <= compiled.NumSubexp()
+			if !isNumbered && compiled.SubexpIndex(name) < 0 {
+				fail("regex_replace: the pattern has no group %s", name)
+			}
+			return "${" + name + "}"
+		}
 		switch {
 		case escape == "$":
 			return "$$"
 		case strings.HasPrefix(escape, `\g<`):
-			return "${" + escape[3:len(escape)-1] + "}"
+			return group(escape[3 : len(escape)-1])
 		case '1' <= escape[1] && escape[1] <= '9':
-			return "${" + escape[1:] + "}"
+			return group(escape[1:])
 		}
 		return strings.ReplaceAll(unescape(escape), "$", "$$")
 	}))

@@ -195,6 +195,8 @@ func replace(s string, c *call) any {
 	return strings.Replace(s, text(c.required("old")), fragment(c.required("new")), integer(c.optional("count", -1)))
 }
 
+var formatSpecification = regexp.MustCompile(`\{\w*:`)
+
 // braceFormat is Python's str.format.
 func braceFormat(format string, c *call) any {
 	argument := func(v any) any {
@@ -203,6 +205,8 @@ func braceFormat(format string, c *call) any {
 		}
 		if _, isFloat := v.(float64); isFloat && strings.Contains(format, "f}") {
 			return v
+		} else if isFloat && formatSpecification.MatchString(format) {
+			fail("format supports only {} and the type f for a fraction, as in {:.2f}")
 		}
 		return text(v) // gonja prints other types in Go's notation
 	}

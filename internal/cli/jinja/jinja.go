@@ -14,7 +14,10 @@ package jinja
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
+
+	"github.com/nikolalohinski/gonja/v2/tokens"
 )
 
 // An Environment supplies what templates can refer to.
@@ -93,7 +96,34 @@ func (e Environment) RenderPlain(at Position, text string) (string, error) {
 // ExpandVariable returns the value of text, which is the definition of a variable and can have statements.
 // If text is a single {{ expression }}, the value keeps the type of that expression.
 func (e Environment) ExpandVariable(at Position, text string) (any, error) {
-	return e.expand(at, text, variableSyntax)
+	value, err := e.expand(at, text, variableSyntax)
+	rendered, isText := value.(string)
+	if !isText || rendered == text || endsInTextFilter.MatchString(text) {
+		return value, err
+	}
+	// Ansible reads a result that looks like Python's True, False, list or map as one.
+	if literal, err := e.run(at, func(r *renderer) any { return r.readLiteral(rendered) }); err == nil {
+		return literal, nil
+	}
+	return rendered, nil
+}
+
+var endsInTextFilter = regexp.MustCompile(`\|\s*(string|to_json|to_nice_json|to_nice_yaml)\b[^|]*\}\}\s*$`)
+
+// readLiteral returns the boolean, list or map that text is a Python literal of, and otherwise fails.
+func (r *renderer) readLiteral(text string) any {
+	isCollection := strings.HasPrefix(text, "[") || strings.HasPrefix(text, "{")
+	if !isCollection && text != "True" && text != "False" {
+		fail("not a literal")
+	}
+	found, _ := tokenize(text, "", false)
+	for i, token := range found {
+		isValue := slices.Contains([]tokens.Type{tokens.String, tokens.Integer, tokens.Float}, token.Type)
+		if !isValue && nesting(token) == 0 && !is(found, i, ",", ":", "True", "False", "None") {
+			fail("not a literal")
+		}
+	}
+	return settle(r.topScope().evaluate(parseExpression(found)))
 }
 
 // ExpandField is like ExpandVariable, but only {{ expressions }} are special in text.
@@ -113,7 +143,11 @@ func (e Environment) expand(at Position, text string, rules syntax) (any, error)
 			return r.renderSource(at, text, rules)
 		}
 		value := settle(r.compileOutput(pieces[0])(r.topScope()))
-		if _, isText := value.(string); isText && line != text {
+		switch value.(type) {
+		case *List, *Dict, Omit:
+			return value
+		}
+		if line != text {
 			return r.renderSource(at, text, rules)
 		}
 		return value
@@ -124,6 +158,9 @@ func (e Environment) expand(at Position, text string, rules syntax) (any, error)
 func (e Environment) Evaluate(at Position, expression string) (any, error) {
 	return e.run(at, func(r *renderer) any {
 		found, _ := tokenize(expression, "", false)
+		if _, comma, _ := cut(found, ","); comma != nil {
+			fail(`a comma cannot join two expressions; write "and", or a list in brackets`)
+		}
 		return settle(r.topScope().evaluate(parseExpression(found)))
 	})
 }

@@ -29,6 +29,7 @@ type renderer struct {
 	main      string         // the translation of the outermost template
 	variables map[string]any // those that Environment.Variable has returned
 	callbacks []callback
+	imported  []string // the templates that an import statement names
 	includes  int
 	callDepth int
 }
@@ -52,7 +53,7 @@ func (r *renderer) renderSource(at Position, source string, rules syntax) string
 			at.Line++
 		}
 	}
-	r.main = r.translate(at, source)
+	r.main = r.translate(at, source, false)
 
 	callbacks := exec.NewContext(map[string]any{"_run": func(e *exec.Evaluator, arguments *exec.VarArgs) *exec.Value {
 		c := r.callbacks[arguments.Args[0].Integer()]
@@ -102,7 +103,8 @@ func (r *renderer) Read(name string) (io.Reader, error) {
 		return strings.NewReader(r.main), nil
 	}
 	path, source := r.readTemplate(name, r.root)
-	return strings.NewReader(r.translate(Position{path, 1}, strings.ReplaceAll(source, "\r\n", "\n"))), nil
+	source = strings.ReplaceAll(source, "\r\n", "\n")
+	return strings.NewReader(r.translate(Position{path, 1}, source, slices.Contains(r.imported, name))), nil
 }
 
 func (r *renderer) Resolve(name string) (string, error)    { return name, nil }
@@ -124,16 +126,19 @@ type openTag struct {
 // A translation is the state of translating one template.
 type translation struct {
 	*renderer
-	open    []openTag
-	extends bool
+	open       []openTag
+	isImported bool
+	isAtStart  bool
+	extends    bool
 }
 
 // translate returns a template that gonja renders as Jinja2 renders source.
-func (r *renderer) translate(at Position, source string) string {
-	t := translation{renderer: r}
+func (r *renderer) translate(at Position, source string, isImported bool) string {
+	caller := r.at
+	t := translation{renderer: r, isImported: isImported}
 	out := new(strings.Builder)
 	for _, p := range r.scan(at, strings.TrimSuffix(source, "\n"), r.rules) {
-		r.at = p.at
+		r.at, t.isAtStart = p.at, out.Len() == 0
 		switch p.kind {
 		case textPiece:
 			out.WriteString(t.print(func(scope) any { return p.text }))
@@ -148,6 +153,7 @@ func (r *renderer) translate(at Position, source string) string {
 		r.at = last.at
 		fail("{%% %s %%} has no {%% end%[1]s %%}", last.name)
 	}
+	r.at = caller // for the errors that gonja finds in the translation
 	return out.String()
 }
 
@@ -187,9 +193,7 @@ func (t *translation) statement(p piece) string {
 		fail("the statement is empty")
 	}
 	name, rest := p.tokens[0].Val, p.tokens[1:]
-	if t.extends && len(t.open) == 0 && name != "block" {
-		fail("after {%% extends %%}, put {%% %s %%} inside a {%% block %%}", name)
-	}
+	t.refuseWhatGonjaSkips(name)
 	switch name {
 	case "if", "for", "macro", "block", "filter":
 		t.open = append(t.open, openTag{name: name, at: p.at})
@@ -219,7 +223,11 @@ func (t *translation) statement(p piece) string {
 		file := compile(rest)
 		// The "with" keeps the included template's assignments from reaching this one.
 		return "{% with %}{% include " + t.callback(func(s scope) any { return text(file(s)) }) + " %}{% endwith %}"
-	case "else", "block", "extends", "import", "from":
+	case "import", "from":
+		file := compile(rest[:groupEnd(rest, 0)])
+		t.imported = append(t.imported, text(file(t.topScope())))
+		return "{% " + p.text + " %}"
+	case "else", "block", "extends":
 		t.extends = t.extends || name == "extends"
 		return "{% " + p.text + " %}"
 	case "endif", "endfor", "endmacro", "endblock", "endset", "endfilter":
@@ -230,6 +238,19 @@ func (t *translation) statement(p piece) string {
 	}
 	fail("the statement {%% %s %%} is not supported; use if, for, set, macro, filter, include, import, extends, block or raw", name)
 	return ""
+}
+
+// refuseWhatGonjaSkips fails for a statement that Jinja2 would run at this place, and gonja would not.
+func (t *translation) refuseWhatGonjaSkips(name string) {
+	isAtTopLevel := !slices.ContainsFunc(t.open, func(tag openTag) bool { return tag.name != "if" })
+	switch {
+	case name == "extends" && !t.isAtStart:
+		fail("{%% extends %%} must be the start of its template")
+	case t.extends && isAtTopLevel && name != "block":
+		fail("after {%% extends %%}, put {%% %s %%} inside a {%% block %%}", name)
+	case t.isImported && isAtTopLevel && name == "set":
+		fail("an imported template can set variables only inside its macros")
+	}
 }
 
 func (t *translation) requireInside(name string, parents ...string) {
@@ -320,7 +341,7 @@ func (t *translation) macro(list []*tokens.Token) string {
 	if !is(list, 1, "(") || groupEnd(list, 1) != len(list) {
 		fail("a macro starts like {%% macro NAME(PARAMETERS) %%}")
 	}
-	var parameters []string
+	var names, parameters []string
 	for rest := list[2 : len(list)-1]; len(rest) > 0; {
 		var parameter []*tokens.Token
 		parameter, _, rest = cut(rest, ",")
@@ -329,6 +350,12 @@ func (t *translation) macro(list []*tokens.Token) string {
 		if len(parameter) > 1 {
 			fallback = compile(parameter[2:])
 		}
+		for i := 2; i < len(parameter); i++ {
+			if is(parameter, i, names...) {
+				fail("the default of %s cannot use another parameter; apply the filter default inside the macro", name)
+			}
+		}
+		names = append(names, name)
 		parameters = append(parameters, name+"="+t.callback(fallback))
 	}
 	return fmt.Sprintf("{%% macro %s(%s) %%}", list[0].Val, strings.Join(parameters, ", "))

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -24,8 +25,9 @@ type Set struct {
 	api.Configuration
 	// Errors lists the invalid fields, each as "FILE:LINE: FIELD".
 	Errors []api.FieldError
-	// Warnings describes what is valid but probably a mistake. Each starts with a file.
-	Warnings []string
+
+	warnings         []string
+	bases, usedBases []string // the paths of modules without a name, and those that "from" led to
 
 	sources map[string]source // by path in the configuration, such as "modules[2]"
 	defined map[string]source // by kind and name, such as "module web"; detects duplicate definitions
@@ -148,20 +150,33 @@ func (s *Set) addModule(at source, text []byte) {
 func (s *Set) addModuleWithVariables(at source, d moduledir.Document) {
 	d.TouchSources(at.open)
 	if d.IsBase() {
+		s.bases = append(s.bases, filepath.Clean(d.File))
 		return
 	}
 	expansion, errs := moduledir.Expand(d, at.open)
+	s.usedBases = append(s.usedBases, expansion.Bases...)
 	s.Errors = append(s.Errors, errs...)
-	s.Warnings = append(s.Warnings, expansion.Warnings...)
+	s.warnings = append(s.warnings, expansion.Warnings...)
 	if len(errs) == 0 {
 		at.expansion = expansion
 		s.keepModule(at, expansion.Module)
 	}
 }
 
+// Warnings describes what is valid in the files, but is probably a mistake. Each starts with a file.
+func (s *Set) Warnings() []string {
+	warnings := slices.Clone(s.warnings)
+	for _, base := range s.bases {
+		if !slices.Contains(s.usedBases, base) {
+			warnings = append(warnings, base+` is not applied: it has no "module" name, and no module names it in "from"`)
+		}
+	}
+	return warnings
+}
+
 func (s *Set) keepModule(at source, m module.Module) {
 	for _, warning := range moduledir.TemplateWarnings(m.Resources) {
-		s.Warnings = append(s.Warnings, at.file+": "+warning)
+		s.warnings = append(s.warnings, at.file+": "+warning)
 	}
 	if s.define(at, "module "+m.Name) {
 		s.sources[fmt.Sprintf("modules[%d]", len(s.Modules))] = at

@@ -69,3 +69,16 @@ func TestLocate(t *testing.T) {
 		}
 	}
 }
+
+func TestAModuleWithoutANameIsNeverSkippedSilently(t *testing.T) {
+	const rest = "vars: {}\nplace: {each_node: true}\nresources: []"
+	var s Set
+	s.Add("unused/module.yaml", []byte(rest))
+	s.Add("misspelled/module.yaml", []byte("modul: web\n"+rest))
+	if got := s.Warnings(); len(got) != 1 || !strings.HasPrefix(got[0], "unused/module.yaml is not applied") {
+		t.Errorf("Warnings returned %q, want one about unused/module.yaml", got)
+	}
+	if len(s.Errors) == 0 || s.Errors[0].Field != "misspelled/module.yaml:1: modul" {
+		t.Errorf("Add reported %q, want an error about the key modul", s.Errors)
+	}
+}

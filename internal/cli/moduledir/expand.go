@@ -14,6 +14,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/cli/jinja"
 )
@@ -58,7 +59,13 @@ func (x *expander) expandFields(at place, n *yaml.Node, t reflect.Type) *yaml.No
 		}
 	case n.Tag == "!!str" && strings.Contains(n.Value, "{{"):
 		value, err := at.environment.ExpandField(positionOf(at.file, n), n.Value)
-		x.report(err)
+		if !x.report(err) {
+			return nil
+		}
+		// Leaving the field out could widen a placement rule to every node.
+		if hasNull(value) {
+			x.report(errorAt(at.file, n, "%s is null or contains null; give it a value, or leave it out with | default(omit, true)", n.Value))
+		}
 		expanded = toNode(value, t, n.Line)
 	default:
 		*expanded = *n
@@ -177,10 +184,13 @@ func (x *expander) readTemplate(name, from string) (file, source string, err err
 		content, err = readSource(path.Join(path.Dir(from), name), read)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
-		content, err = readSource(name, read)
+		content, err = readSource(path.Clean(name), read)
 	}
 	if err != nil {
 		return "", "", err
+	}
+	if len(content) > module.MaxBytes {
+		return "", "", fmt.Errorf("it is larger than %d MiB", module.MaxBytes>>20)
 	}
 	if !utf8.Valid(content) {
 		return "", "", errors.New("it is not UTF-8 text")

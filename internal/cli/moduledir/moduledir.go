@@ -49,7 +49,18 @@ func (d Document) UsesVariables() bool {
 
 // IsBase reports whether the document is a directory's module without a name, which only others use.
 func (d Document) IsBase() bool {
-	return filepath.Base(d.File) == module.DirectoryFile && field(d.Root, "module") == nil && d.UsesVariables()
+	if filepath.Base(d.File) != module.DirectoryFile || !d.UsesVariables() {
+		return false
+	}
+	// An unknown key may be a misspelling of "module". Expand reports it.
+	for pair := range slices.Chunk(d.Root.Content, 2) {
+		key := pair[0].Value
+		isKnown := key == "vars" || key == "from" || fieldType(reflect.TypeFor[module.Module](), key) != anyType
+		if key == "module" || !isKnown {
+			return false
+		}
+	}
+	return true
 }
 
 // TouchSources asks for every file that the document's resources name, whatever their conditions, so that
@@ -82,6 +93,7 @@ func resourceNodes(root *yaml.Node) (all []*yaml.Node) {
 type Expansion struct {
 	Module   module.Module
 	Warnings []string // each starts with a file and a line
+	Bases    []string // the paths of the module.yaml files that "from" led to
 
 	root    *yaml.Node
 	file    string
@@ -186,6 +198,7 @@ func (x *expander) readLayers(d Document) error {
 		}
 
 		file := filepath.Join(filepath.Dir(d.File), from.Value, module.DirectoryFile)
+		x.Bases = append(x.Bases, file)
 		read := x.open(file)
 		if read == nil {
 			return errorAt(d.File, from, "from cannot be used here")

@@ -106,6 +106,22 @@ resources:
 - file: {path: /a, template: "echo ${#x} 80\r\n"}
 - file: {path: /b, content: "echo ${#x} {{ port }}\r\n"}`,
 	}, {
+		name: "a variable that renders as a literal is one",
+		definition: `
+vars:
+  is_on: "{% if 0 %}True{% else %}False{% endif %}"
+  list: "['{{ 1 }}', 'b']"
+  json: "{{ [1] | to_json }}"
+  rack: "{{ node.labels.rack }}"
+  port: 80
+resources:
+- file: {path: /a, content: "{{ not is_on }} {{ list | join }} {{ json | length }} {{ rack | default('a') }}"}
+- file: {path: /b, content: "{{ port }}\n"}`,
+		want: `
+resources:
+- file: {path: /a, template: 'True 1b 3 {{ node.labels.rack | default "a" }}'}
+- file: {path: /b, content: "80\n"}`,
+	}, {
 		name: "an empty result is an empty file",
 		definition: `
 resources:
@@ -194,6 +210,9 @@ func TestErrorsNameFileAndLine(t *testing.T) {
 		{"unquoted expression", "vars: {a: {{ b }}}", "web.yaml:3: YAML reads a value that starts with {{ as a map"},
 		{"octal number", "from: base\nvars: {name: 0644}", "put it in quotes"},
 		{"anchor in itself", "vars: &a {b: *a}", "contains itself"},
+		{"null", "vars: {a: }\nresources:\n- {package: {name: a, version: '{{ a }}'}}", "web.yaml:5: {{ a }} is null"},
+		{"misspelled loop", "resources:\n- {package: {name: a}, loop: usres, when: item.on is defined}", `unknown variable "usres"`},
+		{"comma in a condition", "resources:\n- {package: {name: a}, when: 'false, false'}", "a comma cannot join"},
 		{"loop over a map", "vars: {a: {}}\nresources:\n- {package: {name: a}, loop: a}", "web.yaml:5: loop needs a list"},
 		{"text as a condition", "vars: {a: 'false'}\nresources:\n- {package: {name: a}, when: a}", "add | bool"},
 		{"condition on a node", "resources:\n- {package: {name: a}, when: os == 'debian'}", "web.yaml:4: os is filled in later"},

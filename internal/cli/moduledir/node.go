@@ -136,6 +136,16 @@ func fieldType(t reflect.Type, name string) reflect.Type {
 	return found
 }
 
+func hasNull(value any) bool {
+	switch value := value.(type) {
+	case *jinja.List:
+		return slices.ContainsFunc(value.Elements, hasNull)
+	case *jinja.Dict:
+		return slices.ContainsFunc(value.Keys, func(key any) bool { return hasNull(value.Values[key]) })
+	}
+	return value == nil
+}
+
 // toNode converts the value of an expression to a node for a field of type t. A number becomes text, and text
 // a number, where t requires it. It returns nil for null and omit.
 func toNode(value any, t reflect.Type, line int) *yaml.Node {

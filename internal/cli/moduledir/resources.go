@@ -1,6 +1,7 @@
 package moduledir
 
 import (
+	"errors"
 	"reflect"
 	"regexp"
 	"slices"
@@ -18,9 +19,7 @@ func (x *expander) expandResources(at place, list []*yaml.Node) (expanded []*yam
 	for _, n := range list {
 		items, err := loopItems(at, n)
 		if err != nil {
-			// As in Ansible, the condition can protect the loop, as in "when: users is defined".
-			holds, conditionErr := conditionHolds(at, n)
-			if isSkipped := conditionErr == nil && !holds; !isSkipped {
+			if !isProtected(at, n) {
 				x.report(err)
 			}
 			continue
@@ -42,6 +41,20 @@ func (x *expander) expandResources(at place, list []*yaml.Node) (expanded []*yam
 	}
 	resolveReferences(expanded, omitted)
 	return expanded
+}
+
+// isProtected reports whether a resource's condition is false without looking at an item, as
+// "when: users is defined" can be. As in Ansible, its loop then need not be valid.
+func isProtected(at place, n *yaml.Node) bool {
+	variable := at.environment.Variable
+	at.environment.Variable = func(name string) (any, bool, error) {
+		if name == "item" {
+			return nil, false, errors.New("the loop has no items")
+		}
+		return variable(name)
+	}
+	holds, err := conditionHolds(at, n)
+	return err == nil && !holds
 }
 
 // controlField returns a resource's "when" or "loop", or nil.

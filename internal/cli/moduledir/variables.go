@@ -95,6 +95,9 @@ func (v *variables) environment(item *any) jinja.Environment {
 // evaluate returns the value of a variable's definition or of a literal loop, with its expressions expanded.
 func evaluate(e jinja.Environment, file string, n *yaml.Node) (any, error) {
 	n = resolveAlias(n)
+	if n.Tag == "!unsafe" && n.Kind != yaml.ScalarNode {
+		return nil, errorAt(file, n, "put !unsafe before each text, not before a list or a map")
+	}
 	switch n.Kind {
 	case yaml.SequenceNode:
 		list := new(jinja.List)
@@ -131,7 +134,8 @@ func evaluate(e jinja.Environment, file string, n *yaml.Node) (any, error) {
 var (
 	yes         = regexp.MustCompile(`^(yes|Yes|YES|on|On|ON)$`)
 	no          = regexp.MustCompile(`^(no|No|NO|off|Off|OFF)$`)
-	leadingZero = regexp.MustCompile(`^0\d+$`)
+	leadingZero = regexp.MustCompile(`^0o?\d+$`)
+	decimal     = regexp.MustCompile(`^[-+]?[\d_]*\.[\d_]*([eE][-+]\d+)?$`)
 )
 
 // scalar returns the value of a scalar as Ansible reads it, which is by the rules of YAML 1.1.
@@ -146,7 +150,7 @@ func scalar(file string, n *yaml.Node) (any, error) {
 		return nil, errorAt(file, n, "YAML reads %s as an octal number; put it in quotes", n.Value)
 	case n.Tag == "!vault":
 		return nil, errorAt(file, n, "a module cannot hold a secret; store it with muster secret set, and use {{ secret_NAME }}")
-	case n.Tag == "!!float" && !strings.Contains(n.Value, "."): // such as the commit 1e10
+	case n.Tag == "!!float" && !decimal.MatchString(n.Value): // such as the commit 1e10
 		return n.Value, nil
 	}
 	var value any
