@@ -17,7 +17,7 @@ import (
 var reviewedWrite = regexp.MustCompile(`UPDATE modules SET desired|UPDATE (nodes|disks) SET labels|INSERT INTO own_declarations`)
 
 // reviewers are the functions that review the change which their last argument makes.
-var reviewers = []string{"ReviewChange", "GuardChange", "GuardValues"}
+var reviewers = []string{"ReviewChange", "ReviewApply", "GuardChange", "GuardValues"}
 
 // needsNoReview lists the functions whose changes are not reviewed, with the reason.
 var needsNoReview = map[string]string{

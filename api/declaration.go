@@ -144,6 +144,8 @@ type NodeDeclaration struct {
 	DeclaredBy  string               `json:"declared_by"`
 	Declaration resource.Declaration `json:"declaration"`
 	Own         *OwnDeclaration      `json:"own,omitempty"` // nil if no operator has declared the node
+	// Warnings names the node's own values that nothing uses. Only Declare sets it.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // OwnResources returns the resources that are declared directly on the node, not by a module.

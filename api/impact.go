@@ -145,7 +145,7 @@ type Impact struct {
 	// Drops names an example of the data that the module would stop keeping, for instance because its
 	// new version no longer declares that data or marks it as disposable.
 	Drops string `json:"drops,omitempty"`
-	// Patch is set if Module is PatchImpact. It lists only the nodes that would join the recurring
+	// Patch is set if Module is PatchImpact. If Nodes is set, it lists only the nodes that would join the recurring
 	// patch.
 	Patch *RecurringPatch `json:"patch,omitempty"`
 	// Effect is nil if the impact was found by comparing placement rules, without running the
@@ -160,7 +160,7 @@ const QuorumImpactPrefix = "quorum/"
 // directly on a node, not by a module.
 const OwnImpactPrefix = "own/"
 
-// PatchImpact is the value of Impact.Module if a change of labels would make more nodes get
+// PatchImpact is the value of Impact.Module if a change of labels or of the schedule would make more nodes get
 // automatic package updates (see RecurringPatch).
 const PatchImpact = "patch/recurring"
 
@@ -243,6 +243,9 @@ func (i Impact) IsHarmful() bool {
 func (i Impact) String() string {
 	if name, isQuorum := strings.CutPrefix(i.Module, QuorumImpactPrefix); isQuorum && i.Effect != nil {
 		return i.describeQuorum(name)
+	}
+	if i.Patch != nil && len(i.Nodes) == 0 { // the schedule has changed, and not the labels of some nodes
+		return "muster would " + i.Patch.Action() + "; " + RecurringPatchWarning
 	}
 	if i.Patch != nil {
 		return "the recurring patch would " + i.Patch.schedule() + ", also on " + JoinNames(i.Nodes) + "; " +

@@ -105,10 +105,11 @@ func (o *Operation) Permits(c Caller) bool {
 // AcceptsIdempotencyKey reports whether o takes an idempotency key, which it does if it is a change
 // that operators and their programs make. Other operations do not: machines have their own
 // protocols for retries, an anonymous caller has no identity to which a key could belong, and
-// uploading a blob twice is harmless because blobs are named by their content.
+// uploading a blob twice is harmless because blobs are named by their content. The preview of an apply
+// has no effect to repeat, and saving its response would let a read-only caller write.
 func (o *Operation) AcceptsIdempotencyKey() bool {
 	isStreamed := o.Consumes != "" || o.Produces != ""
-	if o.IsRead() || isStreamed || o.LongPoll {
+	if o.IsRead() || isStreamed || o.LongPoll || o == OpPreviewApply {
 		return false
 	}
 	admin, anonymous := Caller{Operator: "admin", Role: Admin}, Caller{}

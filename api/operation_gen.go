@@ -13,6 +13,7 @@ func Operations() []*Operation {
 		OpConfirmStopped,
 		OpReportMachineErasure,
 		OpApply,
+		OpPreviewApply,
 		OpExport,
 		OpAudit,
 		OpVerifyAudit,

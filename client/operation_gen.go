@@ -58,6 +58,12 @@ func (c *Client) Apply(ctx context.Context, r api.ApplyRequest) (api.ApplyResult
 	return fetch[api.ApplyResult](ctx, c, k)
 }
 
+// PreviewApply implements [api.ApplyService].
+func (c *Client) PreviewApply(ctx context.Context, r api.ApplyRequest) (api.ApplyResult, error) {
+	k := newCall(api.OpPreviewApply).withBody(r)
+	return fetch[api.ApplyResult](ctx, c, k)
+}
+
 // Export implements [api.ApplyService].
 func (c *Client) Export(ctx context.Context) (api.Configuration, error) {
 	k := newCall(api.OpExport)

@@ -106,6 +106,15 @@ func (r Resource) Redacted(onSecret func(text string)) Resource {
 	})
 }
 
+// StandIn is a text that, unlike Hidden, is valid in every field that may hold a secret, including a checksum and base64.
+const StandIn = "0000000000000000000000000000000000000000000000000000000000000000"
+
+// WithStandIns returns a copy of a redacted resource that passes validation, because it has StandIn in place of Hidden.
+// It serves to check a change on behalf of a caller who may not see the secrets, and must never reach a node.
+func (r Resource) WithStandIns() Resource {
+	return r.mapSecrets(func(_, text string) string { return strings.ReplaceAll(text, Hidden, StandIn) })
+}
+
 // HasHiddenSecrets reports whether r was redacted with AsHidden.
 func (r Resource) HasHiddenSecrets() (found bool) {
 	r.mapSecrets(func(_, text string) string {

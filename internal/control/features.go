@@ -80,7 +80,9 @@ func NewFeatures(s *store.Store, cfg Config) *Features {
 	f.Replicas = replicas.New(c)
 	f.Auth = auth.New(c, auth.Config{
 		SSO: cfg.SSO, PasswordChanged: cfg.passwordChanged, EndBooter: registration.EndBooter,
-		AccessFinders: []store.AccessFinder{registration.FindUnusedTokens, registration.FindOpenWindows, webhooks.FindAdded},
+		AccessFinders: []store.AccessFinder{
+			registration.FindUnusedTokens, registration.FindOpenWindows, webhooks.FindAdded, netboot.FindSSHKeys, delivery.AccountFinder(c.Store),
+		},
 	})
 	f.Keys = keys.New(c, keysConfig, f.Replicas, f.Auth)
 	f.Selfhost = selfhost.New(c, selfhost.Config{Store: cfg.Store}, f.Replicas, f.Keys)
@@ -102,7 +104,7 @@ func NewFeatures(s *store.Store, cfg Config) *Features {
 	f.Delivery = delivery.New(c, cfg.OutageAfter,
 		f.Secrets, f.Replicas, f.Auth, f.Keys, f.Netboot, f.Quorums, f.Planning, f.Grants, f.Power, f.Nodes)
 	f.Recovery = recovery.New(c, f.Replicas, f.Keys, f.Planning, f.Delivery)
-	f.Apply = apply.New(c)
+	f.Apply = apply.New(c, f.Planning, f.Delivery)
 	f.Events = events.New(c, cfg.AuditRetention, f.Auth, f.Planning, f.Registration, f.Hardware, f.Nodes, f.Recovery)
 	f.Expiry = expiry.New(c, f.Netboot, f.Registration, f.Nodes, f.Delivery, f.Events)
 	f.Status = status.New(c, f.Keys, f.Webhooks, f.Images, f.Netboot, f.Quorums, f.Software, f.Planning,

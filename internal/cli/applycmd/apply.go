@@ -18,10 +18,12 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/configcmd"
 	"muster.internal/internal/cli/manifest"
 	"muster.internal/internal/cli/modulecmd"
 	"muster.internal/internal/cli/rolloutcmd"
 	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
 )
 
 // Apply returns the command "muster apply".
@@ -43,17 +45,24 @@ that start with a dot and files that a module.yaml uses as a source. A file can 
 several documents. One key gives each its kind:
 
   module: NAME             a module, as for "muster module add"
-  node: NAME               all labels of a node, by hostname, serial number or ID
+  node: NAME               a node's labels, values or resources, by hostname, serial number or ID
   boot_policy: {...}       the whole boot policy, as in "muster boot policy show -o yaml"
   expected_machine: {...}  a machine, with the columns of "muster machine import"
+  budget: {...}            max_unavailable, domain, min_healthy_seconds and max_faulty
+  maintenance: {...}       windows, patch_selector and patch_no_reboot
 
 --prune also removes the modules, node labels and expected machines that the files
-omit, but only of the kinds that the files contain.
+omit, but only of the kinds that the files contain. Values, resources and settings of the
+budget or of maintenance that the files omit are always left alone.
 
-The command asks first if it would remove an object, leave a module matching no node,
+The command asks first if it would remove an object or a node's own resource, change the own
+resources of several nodes at once, start recurring patches, leave a module matching no node,
 end most of a module's placements, remove host configuration, or abandon data. --wait waits
-until every module in the files is rolled out. To write the current state as files, use
-"muster export".`,
+until everything in the files is rolled out. To write the current state as files, use
+"muster export".
+
+A viewer or a read_only key can use --dry-run. The fields that are hidden from it are
+listed as not compared.`,
 		Example: `  muster apply -f fleet/ --dry-run
   muster apply -f fleet/ --prune --yes --wait
   muster apply -f web.yaml -f db.yaml`,
@@ -161,18 +170,30 @@ func manifestFiles(a *cmdutil.App, path string) (files []string, err error) {
 func applyManifests(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, set *manifest.Set, prune bool) error {
 	ctx := c.Context()
 	request := api.ApplyRequest{Configuration: set.Configuration, Prune: prune, DryRun: true}
-	result, err := f.Apply(ctx, request)
+	preview := f.Apply
+	if a.Flags.DryRun {
+		preview = f.PreviewApply // which read-only callers may use too
+	}
+	result, err := preview(ctx, request)
 	if err != nil {
 		return locateErrors(set, err)
 	}
 	if !a.Structured() {
 		printObjectChanges(a, a.Stdout, result.Changes)
+		for _, hidden := range result.NotCompared {
+			fmt.Fprintln(a.Stdout, display.Clean(fmt.Sprintf("? %s %s: %s: not compared", hidden.Kind, hidden.Name, hidden.Field)))
+		}
 	}
+	warnOfApply(a, result)
 
 	// Describe the change for the preview of its impact. Gated lists the impacts that the user must
 	// confirm before the control plane accepts the change.
 	change := cmdutil.Change{Gated: result.Impacts}
-	if len(result.Changes) > 0 {
+	switch {
+	case len(result.Changes) == 0:
+	case result.Restricted:
+		change.Impact.Unchecked = []string{"which placements would restart or move; that needs an admin account or a deploy key"}
+	default:
 		change.Request = func(ctx context.Context) error {
 			return cmdutil.ErrorOf(f.Apply(ctx, api.ApplyRequest{Configuration: set.Configuration, Prune: prune}))
 		}
@@ -188,7 +209,7 @@ func applyManifests(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, set *mani
 				a.PrintImpact(w, impact)
 			}
 			a.PrintNotes(result.Notes)
-			fmt.Fprintf(w, "dry run: %s; nothing was changed\n", summarizeChanges(result.Changes, "to add", "to change", "to remove"))
+			fmt.Fprintf(w, "dry run: %s; nothing was changed\n", summarizePreview(result))
 		})
 	}
 
@@ -209,22 +230,64 @@ func applyManifests(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, set *mani
 	})
 }
 
-// confirmApply shows the impact of the change. It prompts if the dry run removed an object, or reported
-// an impact that the control plane wants confirmed. It returns the modules whose impact the user accepted.
+// confirmApply shows the impact of the change. It prompts if the dry run removed an object or a node's
+// own resource, changed the own resources of several nodes, or reported an impact that the control plane wants
+// confirmed. It returns the modules whose impact the user accepted.
 func confirmApply(a *cmdutil.App, c *cobra.Command, change cmdutil.Change, dryRun api.ApplyResult) ([]string, error) {
 	removes := slices.ContainsFunc(dryRun.Changes, func(o api.ObjectChange) bool { return o.Change == api.ObjectRemoved })
-	if !removes && len(change.Gated) == 0 {
+	removesOwn := slices.ContainsFunc(dryRun.Declared, func(n api.DeclaredNode) bool { return len(n.Removed) > 0 })
+	isUnpaced := len(nodesWithNewResources(dryRun.Changes)) > 1
+	mustAsk := removes || removesOwn || isUnpaced
+	if !mustAsk && len(change.Gated) == 0 {
 		return nil, a.ConfirmChange(c, change)
 	}
 	return a.ConfirmKnownImpacts(c, change)
 }
 
+// warnOfApply prints the warnings of a dry run.
+func warnOfApply(a *cmdutil.App, dryRun api.ApplyResult) {
+	for _, warning := range dryRun.Warnings {
+		a.Warn(a.Stderr, "%s", display.Clean(warning))
+	}
+	for _, n := range dryRun.Declared {
+		if len(n.Removed) > 0 {
+			a.Warn(a.Stderr, "node %s would lose %s", display.Clean(n.Name), display.Clean(api.JoinList(n.Removed)))
+		}
+	}
+	if names := nodesWithNewResources(dryRun.Changes); len(names) > 1 {
+		a.Warn(a.Stderr, "the own resources of %s would change at once, because no disruption budget covers them", display.Clean(api.JoinNames(names)))
+	}
+}
+
+// nodesWithNewResources returns the names of the nodes whose own resources change.
+func nodesWithNewResources(changes []api.ObjectChange) (names []string) {
+	isOfResource := func(f api.FieldChange) bool { return strings.HasPrefix(f.Field, "resources[") }
+	for _, c := range changes {
+		if c.Kind == api.ObjectNode && slices.ContainsFunc(c.Fields, isOfResource) {
+			names = append(names, c.Name)
+		}
+	}
+	return names
+}
+
 // applyIsRolledOut returns the condition for --wait: every applied module is rolled out, and every
-// pruned module is removed. The labels of the given nodes are rolled out too.
-func applyIsRolledOut(a *cmdutil.App, f cmdutil.Fleet, result api.ApplyResult, nodes []api.NodeLabels) cmdutil.Condition {
+// pruned module is removed. The labels, values and resources of the given nodes are rolled out too.
+func applyIsRolledOut(a *cmdutil.App, f cmdutil.Fleet, result api.ApplyResult, nodes []api.NodeConfiguration) cmdutil.Condition {
 	conditions := []cmdutil.Condition{rolloutcmd.WaitForModules(a, f, result.Versions)}
 	if labels := appliedLabels(nodes, result); len(labels) > 0 {
 		conditions = append(conditions, rolloutcmd.WaitForInputs(a, f, labels))
+	}
+	var declaredIDs []string
+	for _, n := range result.Declared {
+		if n.Generation == 0 {
+			continue // the node has no declaration of its own
+		}
+		node := api.Node{ID: n.ID, Hostname: n.Name}
+		conditions = append(conditions, configcmd.OwnDeclarationIsApplied(a, f, node, n.Generation))
+		declaredIDs = append(declaredIDs, n.ID)
+	}
+	if len(declaredIDs) > 0 {
+		conditions = append(conditions, rolloutcmd.WaitForInputs(a, f, []string{module.ValuePrefix}, declaredIDs...))
 	}
 	for _, change := range result.Changes {
 		if change.Kind == api.ObjectModule && change.Change == api.ObjectRemoved {
@@ -235,7 +298,7 @@ func applyIsRolledOut(a *cmdutil.App, f cmdutil.Fleet, result api.ApplyResult, n
 }
 
 // appliedLabels returns the template variables of the labels that an apply gives the nodes or takes from them.
-func appliedLabels(nodes []api.NodeLabels, result api.ApplyResult) (names []string) {
+func appliedLabels(nodes []api.NodeConfiguration, result api.ApplyResult) (names []string) {
 	for _, n := range nodes {
 		for key := range n.Labels {
 			names = append(names, module.LabelPrefix+key)
@@ -259,6 +322,15 @@ func locateErrors(set *manifest.Set, err error) error {
 		}
 	}
 	return err
+}
+
+// summarizePreview is summarizeChanges for a dry run, which does not claim more than it has compared.
+func summarizePreview(r api.ApplyResult) string {
+	summary := summarizeChanges(r.Changes, "to add", "to change", "to remove")
+	if len(r.NotCompared) == 0 {
+		return summary
+	}
+	return summary + " in the visible fields, " + api.Count(len(r.NotCompared), "hidden field") + " not compared"
 }
 
 // summarizeChanges returns a line such as "1 added, 2 changed, 0 removed". The last three arguments are

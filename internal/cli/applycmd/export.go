@@ -26,11 +26,13 @@ func Export(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "export",
 		Short: "Write the fleet's configuration for apply, or an Ansible inventory",
-		Long: `Print the desired modules, the boot policy, node labels and expected machines as
-YAML documents. Passing them to "muster apply" changes nothing.
+		Long: `Print the desired modules, the boot policy, nodes' labels, values and resources, expected
+machines, the disruption budget and the maintenance schedule as YAML documents. Passing
+them to "muster apply" changes nothing.
 
 With --dir, write them to files in a directory that has no such files yet. Secrets,
-images and disk labels are not exported.
+images and disk labels are not exported. A possible secret in a node's own resources is
+written as its hash, which keeps it unchanged.
 
 With --ansible, print the nodes in the format of an Ansible inventory script, which Ansible
 calls with --list or --host. Each node is in the group muster, and in groups for its state,
@@ -83,6 +85,12 @@ func exportFiles(c api.Configuration) map[string][]any {
 	}
 	if c.BootPolicy != nil {
 		add("boot-policy.yaml", manifest.BootPolicyDocument{BootPolicy: *c.BootPolicy})
+	}
+	if c.Budget != nil {
+		add("budget.yaml", manifest.BudgetDocument{Budget: *c.Budget})
+	}
+	if c.Maintenance != nil {
+		add("maintenance.yaml", manifest.MaintenanceDocument{Maintenance: *c.Maintenance})
 	}
 	for _, n := range c.Nodes {
 		add("nodes.yaml", n)

@@ -173,8 +173,9 @@ that they created or rotated, their unused tokens for machines and booters, and 
 enrollment windows that they opened. Booters and nodes keep their keys.
 
 The command lists all of these first. It also lists what it keeps for you to review: the
-operator's webhooks, and the accounts whose password they chose. It does not look for
-their SSH keys on nodes, or for secrets that they know.
+operator's webhooks, the accounts whose password they chose, the boot policy's SSH keys,
+and the users on nodes that have their name, or an SSH key with it. It does not look for
+secrets that they know.
 
 The last admin cannot be removed. Exits with code 4 if the operator does not exist.`,
 		Example: `  muster auth operator rm maria --dry-run

@@ -137,7 +137,10 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 			if err != nil {
 				return document.Locate(err)
 			}
-			conditions := []cmdutil.Condition{ownDeclarationIsApplied(a, f, n, updated.Generation)}
+			for _, warning := range updated.Warnings {
+				a.Warn(a.Stderr, "%s", display.Clean(warning))
+			}
+			conditions := []cmdutil.Condition{OwnDeclarationIsApplied(a, f, n, updated.Generation)}
 			if len(was.Declaration.Values)+len(d.Values) > 0 {
 				conditions = append(conditions, rolloutcmd.WaitForInputs(a, f, []string{module.ValuePrefix}, n.ID))
 			}
@@ -213,10 +216,10 @@ func unwrapOwnDeclaration(d *cmdutil.Document) ([]byte, error) {
 	return d.Unwrap("own.declaration", shown.Own.Declaration)
 }
 
-// ownDeclarationIsApplied is like generationIsApplied, but then waits for the verdict of the rollout. It also
+// OwnDeclarationIsApplied is like generationIsApplied, but then waits for the verdict of the rollout. It also
 // fails if the control plane has recorded that the agent reverted the resources declared directly on the node.
 // The agent's latest report may be about a later generation, and so no longer show the revert.
-func ownDeclarationIsApplied(a *cmdutil.App, f api.Fleet, n api.Node, generation int64) cmdutil.Condition {
+func OwnDeclarationIsApplied(a *cmdutil.App, f api.Fleet, n api.Node, generation int64) cmdutil.Condition {
 	applied, verified := generationIsApplied(f, n, generation), rolloutcmd.WaitForOwnResources(a, f, n.ID)
 	return func(ctx context.Context) (string, error) {
 		pending, err := applied(ctx)

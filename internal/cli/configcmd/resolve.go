@@ -62,7 +62,7 @@ If it must not run twice, its replacement then starts, so the command asks first
 			if err != nil {
 				return err
 			}
-			return a.PrintResultAndWait(c.Context(), d, ownDeclarationIsApplied(a, f, n, d.Generation), func(w io.Writer) {
+			return a.PrintResultAndWait(c.Context(), d, OwnDeclarationIsApplied(a, f, n, d.Generation), func(w io.Writer) {
 				fmt.Fprintf(w, "%s will %s %s\n", display.Clean(n.Name()), r.Resolve, display.Clean(string(r.Ref)))
 				fmt.Fprintf(a.Stderr, "see the result: muster machine config report %s\n", n.Ref())
 			})

@@ -85,9 +85,9 @@ func (s *Set) addDocument(at source) {
 	case has(api.ObjectModule):
 		s.addModule(at, text)
 	case has(api.ObjectNode):
-		var n api.NodeLabels
+		var n api.NodeConfiguration
 		// Each of these three checks adds its own errors to s.Errors. The last one rejects a duplicate.
-		if s.decode(at, text, &n) && s.require(at, fields, "labels") && s.define(at, "node "+strings.ToLower(n.Node)) {
+		if s.decode(at, text, &n) && s.requireContent(at, n) && s.define(at, "node "+strings.ToLower(n.Node)) {
 			s.checkLabels(at, n.Labels)
 			s.sources[fmt.Sprintf("nodes[%d]", len(s.Nodes))] = at
 			s.Nodes = append(s.Nodes, n)
@@ -110,9 +110,33 @@ func (s *Set) addDocument(at source) {
 			s.sources[fmt.Sprintf("expected_machines[%d]", len(s.ExpectedMachines))] = at
 			s.ExpectedMachines = append(s.ExpectedMachines, d.Machine)
 		}
+	case has(api.ObjectBudget):
+		var d BudgetDocument
+		if s.decode(at, text, &d) && s.define(at, "the budget") {
+			at.prefix = string(api.ObjectBudget)
+			s.sources[at.prefix] = at
+			s.Budget = &d.Budget
+		}
+	case has(api.ObjectMaintenance):
+		var d MaintenanceDocument
+		if s.decode(at, text, &d) && s.define(at, "the maintenance schedule") {
+			at.prefix = string(api.ObjectMaintenance)
+			s.sources[at.prefix] = at
+			s.Maintenance = &d.Maintenance
+		}
 	default:
 		s.reportf(at, "", "unknown kind of document: it must have one of the keys %s", api.JoinList(api.ObjectKinds))
 	}
+}
+
+// A BudgetDocument is the disruption budget as it is written in a file.
+type BudgetDocument struct {
+	Budget api.BudgetConfiguration `json:"budget"`
+}
+
+// A MaintenanceDocument is the maintenance schedule as it is written in a file.
+type MaintenanceDocument struct {
+	Maintenance api.MaintenanceConfiguration `json:"maintenance"`
 }
 
 // A BootPolicyDocument is the boot policy as it is written in a file.
@@ -152,6 +176,15 @@ func (s *Set) require(at source, fields map[string]any, names ...string) bool {
 		}
 	}
 	return len(s.Errors) == before
+}
+
+// requireContent reports whether the document of a node sets anything, and adds an error to s.Errors if it does not.
+func (s *Set) requireContent(at source, n api.NodeConfiguration) bool {
+	if n.Labels == nil && !n.Declares() {
+		s.reportf(at, "labels", "is required, unless the document has values or resources")
+		return false
+	}
+	return true
 }
 
 // define records that the named object is defined at the given source. If the object already has a

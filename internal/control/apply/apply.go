@@ -11,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/netboot"
@@ -25,48 +26,27 @@ import (
 
 // Apply makes the fleet match a configuration in one transaction. A dry run performs the changes
 // and rolls them back, so it finds the same errors.
-func (op Operations) Apply(ctx context.Context, r api.ApplyRequest) (result api.ApplyResult, err error) {
+func (op Operations) Apply(ctx context.Context, r api.ApplyRequest) (api.ApplyResult, error) {
 	// The permission to change the boot policy is checked later, and only if the policy would change.
 	if err := op.by.Require(api.ActMachineChange, "apply a configuration"); err != nil {
-		return result, err
+		return api.ApplyResult{}, err
 	}
-	if len(r.Modules)+len(r.Nodes)+len(r.ExpectedMachines) == 0 && r.BootPolicy == nil {
-		return result, api.Problemf(api.CodeInvalid, "cannot apply the configuration: it is empty")
+	if slices.ContainsFunc(r.Nodes, api.NodeConfiguration.Declares) {
+		if err := op.by.Require(api.ActDeclare, "set the values or resources of a node"); err != nil {
+			return api.ApplyResult{}, err
+		}
 	}
-	if len(r.ExpectedMachines) > api.MaxImportRows {
-		return result, api.Invalid("expected_machines", "must contain at most %d machines", api.MaxImportRows)
+	if err := checkRequest(r); err != nil {
+		return api.ApplyResult{}, err
 	}
-	err = op.Write(ctx, "applying a configuration", op.Now(), op.by, func(t *store.Tx) error {
-		// Make the changes. Returning an error rolls all of them back.
-		before, err := findObjects(t)
+	var result api.ApplyResult
+	err := op.Write(ctx, "applying a configuration", op.Now(), op.by, func(t *store.Tx) error {
+		a := &application{Service: op.Service, t: t, request: r}
+		review, err := a.run(ctx)
 		if err != nil {
 			return err
 		}
-		var invalid store.FieldErrors
-		var notes []string
-		review, err := planning.ReviewChange(t, func() (err error) {
-			notes, err = applyObjects(t, r, &invalid)
-			return err
-		})
-		if err != nil {
-			return err
-		}
-		if err := applyError(r, review, invalid); err != nil {
-			return err
-		}
-
-		// Describe the changes by comparing the configuration before and after.
-		after, err := findObjects(t)
-		if err != nil {
-			return err
-		}
-		core.Assume(ctx, describeChange(before, after)) // lets a dry run preview the impact on workloads
-		result = api.ApplyResult{DryRun: r.DryRun, Changes: compareObjects(before, after), Impacts: review.Impacts, Notes: notes}
-		result.Versions = map[string]int64{}
-		for _, m := range r.Modules {
-			stored := after[objectKey{api.ObjectModule, m.Name}].value.(module.Module)
-			result.Versions[m.Name] = stored.Version
-		}
+		result = a.result
 		if r.DryRun {
 			return errRollBackApply
 		}
@@ -79,7 +59,80 @@ func (op Operations) Apply(ctx context.Context, r api.ApplyRequest) (result api.
 	return result, nil
 }
 
-// describeChange returns how modules and node labels differ between two states of the configuration,
+// checkRequest makes the checks that need no transaction.
+func checkRequest(r api.ApplyRequest) error {
+	hasSettings := r.BootPolicy != nil || r.Budget != nil || r.Maintenance != nil
+	if len(r.Modules)+len(r.Nodes)+len(r.ExpectedMachines) == 0 && !hasSettings {
+		return api.Problemf(api.CodeInvalid, "cannot apply the configuration: it is empty")
+	}
+	if len(r.ExpectedMachines) > api.MaxImportRows {
+		return api.Invalid("expected_machines", "must contain at most %d machines", api.MaxImportRows)
+	}
+	return nil
+}
+
+// An application is the work on one request, within its transaction.
+type application struct {
+	*Service
+	t          *store.Tx
+	request    api.ApplyRequest
+	restricted bool // nothing in the outcome may depend on what a read-only caller cannot see; see preview.go
+
+	nodes   []*api.Node         // the node that each of request.Nodes names, or nil
+	patch   *api.RecurringPatch // set if the request starts or widens recurring patching
+	invalid store.FieldErrors
+	result  api.ApplyResult
+}
+
+// run makes the changes and describes them in a.result. The caller must roll them back if run fails, or if
+// the operator has not accepted the review.
+func (a *application) run(ctx context.Context) (planning.Review, error) {
+	before, err := a.findObjects(a.t)
+	if err != nil {
+		return planning.Review{}, err
+	}
+	review, err := planning.ReviewApply(a.t, a.restricted, func() error { return a.applyObjects() })
+	if err != nil {
+		return review, err
+	}
+	if a.patch != nil {
+		// The new schedule covers all selected nodes, including those that join it by a new label.
+		review.Impacts = slices.DeleteFunc(review.Impacts, func(i api.Impact) bool { return i.Module == api.PatchImpact })
+		review.Impacts = append(review.Impacts, api.Impact{Module: api.PatchImpact, Patch: a.patch})
+	}
+	if a.restricted {
+		review.Obstacles = a.keepCertain(review.Obstacles)
+	}
+	if err := applyError(a.request, review, a.invalid); err != nil {
+		return review, err
+	}
+
+	// Describe the changes by comparing the configuration before and after.
+	after, err := a.findObjects(a.t)
+	if err != nil {
+		return review, err
+	}
+	a.result.DryRun, a.result.Impacts = a.request.DryRun, review.Impacts
+	a.result.Versions = map[string]int64{}
+	for _, m := range a.request.Modules {
+		stored := after[objectKey{api.ObjectModule, m.Name}].value.(module.Module)
+		a.result.Versions[m.Name] = stored.Version
+	}
+	if err := a.describeDeclared(before, after); err != nil {
+		return review, err
+	}
+	if a.restricted {
+		before, after = redactObjects(before, resource.AsHidden), redactObjects(after, resource.AsHidden)
+		a.result.NotCompared = a.listHiddenFields(before, after)
+	} else {
+		core.Assume(ctx, describeChange(before, after)) // lets a dry run preview the impact on workloads
+		before, after = redactObjects(before, resource.AsHash), redactObjects(after, resource.AsHash)
+	}
+	a.result.Changes = compareObjects(before, after)
+	return review, nil
+}
+
+// describeChange returns how modules and nodes' labels and values differ between two states of the configuration,
 // in the form of a hypothetical change whose effects the planner can preview.
 func describeChange(before, after map[objectKey]object) (w planner.WhatIf) {
 	for _, key := range sortedObjectKeys(before) {
@@ -87,17 +140,22 @@ func describeChange(before, after map[objectKey]object) (w planner.WhatIf) {
 			w.RemoveModules = append(w.RemoveModules, key.id)
 		}
 	}
-	w.Labels = map[string]api.LabelChange{}
+	w.Labels, w.Values = map[string]api.LabelChange{}, map[string]map[string]string{}
 	for _, key := range sortedObjectKeys(after) {
 		switch next := after[key].value.(type) {
 		case module.Module:
 			if old, _ := before[key].value.(module.Module); !old.Equal(&next) {
 				w.AddModules = append(w.AddModules, next)
 			}
-		case api.NodeLabels:
-			old, _ := before[key].value.(api.NodeLabels)
-			if maps.Equal(old.Labels, next.Labels) {
+		case api.NodeConfiguration:
+			old, _ := before[key].value.(api.NodeConfiguration)
+			sameLabels, sameValues := maps.Equal(old.Labels, next.Labels), maps.Equal(old.Values, next.Values)
+			if sameLabels && sameValues {
 				continue
+			}
+			w.Nodes = append(w.Nodes, key.id)
+			if !sameValues {
+				w.Values[key.id] = next.Values
 			}
 			var removed []string
 			for label := range old.Labels {
@@ -105,22 +163,17 @@ func describeChange(before, after map[objectKey]object) (w planner.WhatIf) {
 					removed = append(removed, label)
 				}
 			}
-			w.Nodes = append(w.Nodes, key.id)
 			w.Labels[key.id] = api.LabelChange{Set: next.Labels, Remove: removed}
 		}
 	}
 	return w
 }
 
-// Export returns the current configuration. It refuses a read-only caller if a module has values
+// Export returns the current configuration. It refuses a read-only caller if a module or node has values
 // that such a caller may not see.
 func (op Operations) Export(ctx context.Context) (api.Configuration, error) {
-	// The HTTP route checks only one permission, but the export contains several kinds of objects, and
-	// reading each kind needs its own permission.
-	for _, a := range []api.Action{api.ActPolicyRead, api.ActNodeRead, api.ActMachineRead} {
-		if err := op.by.Require(a, "export the configuration"); err != nil {
-			return api.Configuration{}, err
-		}
+	if err := op.requireReadAll("export the configuration"); err != nil {
+		return api.Configuration{}, err
 	}
 	c, err := op.ExportConfiguration(ctx)
 	if err != nil {
@@ -130,6 +183,14 @@ func (op Operations) Export(ctx context.Context) (api.Configuration, error) {
 		return c, nil
 	}
 	// Refuse the export instead of redacting it, because a redacted export could not be applied.
+	for _, n := range c.Nodes {
+		hidden := redactNode(n, resource.AsHidden)
+		if len(n.Values) > 0 || slices.ContainsFunc(hidden.Resources, resource.Resource.HasHiddenSecrets) {
+			return api.Configuration{}, api.Problemf(api.CodeForbidden,
+				"cannot export node %s: read-only callers may not see its values, environments, secret files or download credentials; "+
+					"use an admin account or a deploy key", n.Node)
+		}
+	}
 	for _, m := range c.Modules {
 		redacted := m.Redacted()
 		for i, hook := range m.OnExpunge {
@@ -148,36 +209,56 @@ func (op Operations) Export(ctx context.Context) (api.Configuration, error) {
 	return c, nil
 }
 
+// requireReadAll checks that the caller may read every kind of object, of which the HTTP route checks only one.
+func (op Operations) requireReadAll(operation string) error {
+	for _, a := range []api.Action{api.ActPolicyRead, api.ActNodeRead, api.ActMachineRead} {
+		if err := op.by.Require(a, operation); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // errRollBackApply rolls back the transaction of a dry run.
 var errRollBackApply = api.Problemf(api.CodeConflict, "dry run: nothing was changed")
 
 // maxApplyErrors is the maximum number of errors listed for a rejected apply.
 const maxApplyErrors = 100
 
-// applyObjects applies each kind of object that r contains, and leaves the other kinds alone. It
-// adds validation errors to invalid, and returns notes for the operator.
-func applyObjects(t *store.Tx, r api.ApplyRequest, invalid *store.FieldErrors) (notes []string, err error) {
+// applyObjects applies each kind of object that the request contains, and leaves the other kinds alone. It
+// adds validation errors to a.invalid.
+func (a *application) applyObjects() (err error) {
+	t, r := a.t, a.request
 	if r.BootPolicy != nil {
-		if err := invalid.Collect("boot_policy", netboot.ApplyBootPolicy(t, *r.BootPolicy)); err != nil {
-			return nil, err
+		if err := a.invalid.Collect("boot_policy", netboot.ApplyBootPolicy(t, *r.BootPolicy)); err != nil {
+			return err
 		}
 	}
 	// An expected machine (a server that an operator lists in advance) passes its labels on to its node.
 	// Apply those first, so that the labels given for the node itself take precedence.
 	if len(r.ExpectedMachines) > 0 {
-		if err := registration.ApplyExpected(t, r.ExpectedMachines, r.Prune, invalid); err != nil {
-			return nil, err
+		if err := registration.ApplyExpected(t, r.ExpectedMachines, r.Prune, &a.invalid); err != nil {
+			return err
 		}
 	}
 	if len(r.Nodes) > 0 {
-		if err := nodes.ApplyLabels(t, r.Nodes, r.Prune, invalid); err != nil {
-			return nil, err
+		if a.nodes, a.result.Warnings, err = nodes.Resolve(t, r.Nodes, &a.invalid); err != nil {
+			return err
+		}
+		if err := nodes.ApplyLabels(t, r.Nodes, a.nodes, r.Prune, &a.invalid); err != nil {
+			return err
 		}
 	}
-	if len(r.Modules) == 0 {
-		return nil, nil
+	if len(r.Modules) > 0 {
+		if a.result.Notes, err = planning.ApplyModules(t, r.Modules, r.Prune, &a.invalid); err != nil {
+			return err
+		}
 	}
-	return planning.ApplyModules(t, r.Modules, r.Prune, invalid)
+	// A node's own resources may use a secret that a module generates, and the patch selector a new label.
+	if err := a.applyOwnDeclarations(); err != nil {
+		return err
+	}
+	return a.applyBudget()
 }
 
 // applyError returns one problem that lists all invalid fields and all module changes that the
@@ -204,7 +285,7 @@ func applyError(r api.ApplyRequest, review planning.Review, invalid store.FieldE
 // then changes nothing.
 func (s *Service) ExportConfiguration(ctx context.Context) (c api.Configuration, err error) {
 	err = s.Snapshot(ctx, "exporting the configuration", func(r *db.ReadTx) error {
-		all, err := findObjects(r)
+		all, err := s.findObjects(r)
 		if err != nil {
 			return err
 		}
@@ -216,10 +297,14 @@ func (s *Service) ExportConfiguration(ctx context.Context) (c api.Configuration,
 				c.Modules = append(c.Modules, v)
 			case api.BootPolicy:
 				c.BootPolicy = &v
-			case api.NodeLabels:
-				if len(v.Labels) > 0 {
-					c.Nodes = append(c.Nodes, v)
+			case api.NodeConfiguration:
+				if len(v.Labels) > 0 || v.Declares() {
+					c.Nodes = append(c.Nodes, redactNode(v, resource.AsHash))
 				}
+			case api.BudgetConfiguration:
+				c.Budget = &v
+			case api.MaintenanceConfiguration:
+				c.Maintenance = &v
 			case api.ExpectedRow:
 				c.ExpectedMachines = append(c.ExpectedMachines, v)
 			}
@@ -243,7 +328,7 @@ type object struct {
 }
 
 // findObjects returns every object that Apply manages.
-func findObjects(from db.Querier) (map[objectKey]object, error) {
+func (s *Service) findObjects(from db.Querier) (map[objectKey]object, error) {
 	all := map[objectKey]object{}
 	desired, err := store.FindModules(from, store.DesiredModulesQuery)
 	if err != nil {
@@ -259,14 +344,15 @@ func findObjects(from db.Querier) (map[objectKey]object, error) {
 	policy.Seq = 0 // the sequence number of the last change is not part of the configuration
 	policy.AdoptDisks = cmp.Or(policy.AdoptDisks, api.AdoptExplicit)
 	all[objectKey{kind: api.ObjectBootPolicy}] = object{value: policy}
-	live, err := store.FindLiveNodes(from)
+	budget, err := s.planning.FindBudget(from)
 	if err != nil {
 		return nil, err
 	}
-	index := nodes.NewIndex(live)
-	for _, n := range live {
-		name := index.Name(n)
-		all[objectKey{api.ObjectNode, n.ID}] = object{name, api.NodeLabels{Node: name, Labels: n.Labels}}
+	limits, schedule := splitBudget(budget)
+	all[objectKey{kind: api.ObjectBudget}] = object{value: limits}
+	all[objectKey{kind: api.ObjectMaintenance}] = object{value: schedule}
+	if err := s.addNodes(from, all); err != nil {
+		return nil, err
 	}
 	expected, err := registration.FindAllExpected(from)
 	if err != nil {
@@ -302,6 +388,7 @@ func compareObjects(before, after map[objectKey]object) []api.ObjectChange {
 			fallthrough
 		default:
 			c.Fields = fielddiff.Compare(comparableForm(old), comparableForm(next))
+			c.Fields = append(c.Fields, compareOrder(old, next)...)
 			if len(c.Fields) == 0 {
 				continue
 			}
@@ -311,18 +398,23 @@ func compareObjects(before, after map[objectKey]object) []api.ObjectChange {
 	return changes
 }
 
-// comparableForm prepares an object for a comparison of its fields. It keys a module's resources
+// comparableForm prepares an object for a comparison of its fields. It keys the resources of a module or node
 // by their Ref (kind and name) instead of by position, so that inserting a resource does not appear
 // to change all later resources. It returns other objects unchanged.
 func comparableForm(v any) any {
-	m, ok := v.(module.Module)
-	if !ok {
+	var resources []resource.Resource
+	switch v := v.(type) {
+	case module.Module:
+		resources = v.Resources
+	case api.NodeConfiguration:
+		resources = v.Resources
+	default:
 		return v
 	}
-	fields := jsonFields(m)
+	fields := jsonFields(v)
 	delete(fields, "module") // the api.ObjectChange already names the module
 	delete(fields, "resources")
-	for _, r := range m.Resources {
+	for _, r := range resources {
 		// In JSON, a resource's settings are nested under a key such as "file" that names its kind. The
 		// Ref already names the kind, so move the settings up one level.
 		kind := string(r.Kind())

@@ -175,6 +175,8 @@ func findCreatedKeys(from db.Querier, now time.Time, creator string, keepKeys bo
 			a.Description += "; replace its secret with muster auth key rotate " + k.ID
 		case !keepKeys || k.Scope == api.ScopeJoin:
 			a.Revoke = func(t *store.Tx) error { return DropKey(t, k.ID, k.Scope) }
+		default:
+			a.Description += "; it works until you run muster auth key revoke " + k.ID
 		}
 		all = append(all, a)
 	}

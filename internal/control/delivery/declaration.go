@@ -22,18 +22,6 @@ import (
 )
 
 func (op Operations) Declare(ctx context.Context, nodeID string, d resource.Declaration, confirm ...string) (api.NodeDeclaration, error) {
-	if len(d.Parts)+len(d.Revocations) > 0 {
-		return api.NodeDeclaration{}, api.Invalid("parts", "only the control plane sets parts and revocations; remove these fields")
-	}
-	// The template variables for the DNS zone and the overlay's peer list are reserved for modules.
-	for _, name := range resource.SharedSets {
-		if d.NamesSharedSet(name) {
-			return api.NodeDeclaration{}, api.Invalid("resources", "only the module that provides {{ %s }} can use it; remove it from the template", name)
-		}
-	}
-	if len(d.SecretVersions) > 0 {
-		return api.NodeDeclaration{}, api.Invalid("secret_versions", "only the planner selects versions of secrets; remove the field")
-	}
 	if d.CheckNotRedacted() != nil {
 		// The operator may have edited a declaration that was shown with hashes in place of its sensitive
 		// values, so restore those values. If that fails, CheckDeclaration rejects the remaining hashes.
@@ -41,12 +29,9 @@ func (op Operations) Declare(ctx context.Context, nodeID string, d resource.Decl
 			d = d.Unredacted(&current.Own.Declaration)
 		}
 	}
-	d, err := planning.CheckDeclaration(d)
+	d, err := validateOwn(d)
 	if err != nil {
 		return api.NodeDeclaration{}, err
-	}
-	if errs := d.CheckCycles(); len(errs) > 0 {
-		return api.NodeDeclaration{}, api.InvalidDocument("the declaration is not valid", errs)
 	}
 	node, err := op.nodes.LinkedNode(ctx, nodeID)
 	if err != nil {
@@ -59,6 +44,30 @@ func (op Operations) Declare(ctx context.Context, nodeID string, d resource.Decl
 	return op.redactDeclaration(n), err
 }
 
+// validateOwn checks an own declaration by itself, without the fleet's state, and returns it with its names normalized.
+func validateOwn(d resource.Declaration) (resource.Declaration, error) {
+	if len(d.Parts)+len(d.Revocations) > 0 {
+		return d, api.Invalid("parts", "only the control plane sets parts and revocations; remove these fields")
+	}
+	// The template variables for the DNS zone and the overlay's peer list are reserved for modules.
+	for _, name := range resource.SharedSets {
+		if d.NamesSharedSet(name) {
+			return d, api.Invalid("resources", "only the module that provides {{ %s }} can use it; remove it from the template", name)
+		}
+	}
+	if len(d.SecretVersions) > 0 {
+		return d, api.Invalid("secret_versions", "only the planner selects versions of secrets; remove the field")
+	}
+	d, err := planning.CheckDeclaration(d)
+	if err != nil {
+		return d, err
+	}
+	if errs := d.CheckCycles(); len(errs) > 0 {
+		return d, api.InvalidDocument("the declaration is not valid", errs)
+	}
+	return d, nil
+}
+
 // SaveOwnDeclaration replaces a node's own declaration, which holds the resources that an operator
 // declares directly on that node rather than in a module. Saving the same declaration again creates no
 // new generation, unless the agent has reverted it. If d.Generation is set, the call fails if the
@@ -67,14 +76,8 @@ func (s *Service) SaveOwnDeclaration(
 	ctx context.Context, now time.Time, by api.Caller, nodeID string, d resource.Declaration, confirm ...string,
 ) (out api.NodeDeclaration, err error) {
 	err = s.Write(ctx, "declaring a node", now, by, func(t *store.Tx) error {
-		m, err := t.LoadMachineByNode(nodeID)
+		m, err := loadDeclarable(t, nodeID)
 		if err != nil {
-			return err
-		}
-		if err := m.CheckNodeActive(); err != nil {
-			return err
-		}
-		if err := checkNotRetiring(t, m.Node); err != nil {
 			return err
 		}
 		prev, err := store.FindOwnDeclaration(t, nodeID)
@@ -102,9 +105,22 @@ func (s *Service) SaveOwnDeclaration(
 			return err
 		}
 		out.Generation = max(out.Generation, out.Own.Generation)
-		return nil
+		out.Warnings, err = findUnusedValues(t, m.Node, d)
+		return err
 	})
 	return out, err
+}
+
+// loadDeclarable returns the machine of a node, or a problem if the node takes no declaration any more.
+func loadDeclarable(t *store.Tx, nodeID string) (*store.Machine, error) {
+	m, err := t.LoadMachineByNode(nodeID)
+	if err != nil {
+		return nil, err
+	}
+	if err := m.CheckNodeActive(); err != nil {
+		return nil, err
+	}
+	return m, checkNotRetiring(t, m.Node)
 }
 
 // checkOwn returns a problem if d cannot replace prev as the resources that are declared directly on

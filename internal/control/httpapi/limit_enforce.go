@@ -222,7 +222,8 @@ func (a *API) enforceLimits(ctx huma.Context, caller api.Caller) (release func()
 // requests can be authorized only once they have been read. Only those that declare something can be huge, so a
 // caller who may not declare gets no slot for a huge body.
 func (r *route) limitedFor(caller api.Caller) *route {
-	if r.Operation != api.OpDryRun || caller.May(api.ActDeclare) {
+	isPreview := r.Operation == api.OpDryRun || r.Operation == api.OpPreviewApply
+	if !isPreview || caller.May(api.ActDeclare) {
 		return r
 	}
 	limited := *r

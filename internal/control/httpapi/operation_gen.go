@@ -20,6 +20,7 @@ func bindOperations(a *API) {
 	bindConfirmStopped(a, api.OpConfirmStopped)
 	bindReportMachineErasure(a, api.OpReportMachineErasure)
 	bindApply(a, api.OpApply)
+	bindPreviewApply(a, api.OpPreviewApply)
 	bindExport(a, api.OpExport)
 	bindAudit(a, api.OpAudit)
 	bindVerifyAudit(a, api.OpVerifyAudit)
@@ -358,6 +359,15 @@ func bindApply(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.ApplyResult, error) {
 		return s.Apply(ctx, in.Body)
+	})
+}
+
+func bindPreviewApply(a *API, o *api.Operation) {
+	type input struct {
+		Body api.ApplyRequest
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.ApplyResult, error) {
+		return s.PreviewApply(ctx, in.Body)
 	})
 }
 

@@ -46,9 +46,11 @@ func editorSchemas(t *testing.T) map[string]schema {
 	}
 	roots := map[api.ObjectKind]schema{
 		api.ObjectModule:          ref("Module"),
-		api.ObjectNode:            ref("NodeLabels"),
+		api.ObjectNode:            ref("NodeConfiguration"),
 		api.ObjectBootPolicy:      nested(api.ObjectBootPolicy, "BootPolicy"),
 		api.ObjectExpectedMachine: nested(api.ObjectExpectedMachine, "ExpectedRow"),
+		api.ObjectBudget:          nested(api.ObjectBudget, "BudgetConfiguration"),
+		api.ObjectMaintenance:     nested(api.ObjectMaintenance, "MaintenanceConfiguration"),
 	}
 	files := map[string]schema{}
 	var anyKind, byKind []schema

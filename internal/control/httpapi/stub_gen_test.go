@@ -43,6 +43,10 @@ func (stub stub) Apply(ctx context.Context, r api.ApplyRequest) (api.ApplyResult
 	return fakeResult[api.ApplyResult](stub.fake, "Apply", r)
 }
 
+func (stub stub) PreviewApply(ctx context.Context, r api.ApplyRequest) (api.ApplyResult, error) {
+	return fakeResult[api.ApplyResult](stub.fake, "PreviewApply", r)
+}
+
 func (stub stub) Export(ctx context.Context) (api.Configuration, error) {
 	return fakeResult[api.Configuration](stub.fake, "Export")
 }

@@ -345,17 +345,9 @@ func (op Operations) Blueprint(ctx context.Context, ref string) (api.BlueprintDe
 	}
 	// The blueprint's slices are shared with other readers, so each is cloned before it is changed.
 	b := &d.Blueprint
-	b.Modules, b.Nodes = slices.Clone(b.Modules), slices.Clone(b.Nodes)
+	b.Modules, b.Nodes = slices.Clone(b.Modules), hideNodeValues(b.Nodes, resource.Hidden)
 	for i := range b.Modules {
 		b.Modules[i] = b.Modules[i].Redacted()
-	}
-	for i := range b.Nodes {
-		n := &b.Nodes[i]
-		n.Variables = hideValues(n.Variables)
-		n.Placements = slices.Clone(n.Placements)
-		for k := range n.Placements {
-			HidePlacementValues(&n.Placements[k])
-		}
 	}
 	return d, nil
 }
@@ -485,24 +477,40 @@ func (op Operations) PruneBlueprints(ctx context.Context, p api.BlueprintPrune) 
 	return pruned, err
 }
 
+// hideNodeValues returns a copy of a blueprint's nodes with the placeholder in place of their own values.
+func hideNodeValues(nodes []api.BlueprintNode, placeholder string) []api.BlueprintNode {
+	nodes = slices.Clone(nodes)
+	for i := range nodes {
+		n := &nodes[i]
+		n.Variables = hideValues(n.Variables, placeholder)
+		n.Placements = slices.Clone(n.Placements)
+		for k := range n.Placements {
+			hidePlacementValues(&n.Placements[k], placeholder)
+		}
+	}
+	return nodes
+}
+
 // hideValues returns a copy of a node's template variables in which the values that were declared
 // directly on the node are replaced by a placeholder, because modules may use those values in secrets.
-func hideValues(variables map[string]string) map[string]string {
+func hideValues(variables map[string]string, placeholder string) map[string]string {
 	variables = maps.Clone(variables)
 	for name, v := range variables {
 		if v != "" && strings.HasPrefix(name, module.ValuePrefix) {
-			variables[name] = resource.Hidden
+			variables[name] = placeholder
 		}
 	}
 	return variables
 }
 
 // HidePlacementValues hides the template values in p, without modifying what p shares with its blueprint.
-func HidePlacementValues(p *api.BlueprintPlacement) {
-	p.Inputs, p.Changes = hideValues(p.Inputs), slices.Clone(p.Changes)
+func HidePlacementValues(p *api.BlueprintPlacement) { hidePlacementValues(p, resource.Hidden) }
+
+func hidePlacementValues(p *api.BlueprintPlacement, placeholder string) {
+	p.Inputs, p.Changes = hideValues(p.Inputs, placeholder), slices.Clone(p.Changes)
 	for i := range p.Changes {
 		if c := &p.Changes[i]; strings.HasPrefix(c.Name, module.ValuePrefix) {
-			c.From, c.To = resource.Hidden, resource.Hidden
+			c.From, c.To = placeholder, placeholder
 		}
 	}
 }

@@ -24,7 +24,8 @@ ON CONFLICT (id) DO UPDATE SET document = $1, patch_due_from = $2`)
 // ActionSetBudget is the audit action for a change of the disruption budget.
 const ActionSetBudget = "set_budget"
 
-func (s *Service) findBudget(from db.Querier) (api.Budget, error) {
+// FindBudget returns the disruption budget.
+func (s *Service) FindBudget(from db.Querier) (api.Budget, error) {
 	return findBudgetOr(from, s.InitialBudget)
 }
 
@@ -46,44 +47,54 @@ func findBudgetOr(from db.Querier, initial api.Budget) (b api.Budget, err error)
 // does not interrupt changes that have already started.
 func (op Operations) SetBudget(ctx context.Context, c api.BudgetChange) (b api.Budget, err error) {
 	err = op.Write(ctx, "setting the disruption budget", op.Now(), op.by, func(t *store.Tx) error {
-		prev, err := op.findBudget(t)
-		if err != nil {
+		var patch *api.RecurringPatch
+		if b, patch, err = op.ChangeBudget(t, c); err != nil {
 			return err
 		}
-		b = c.Apply(prev)
-		if err := b.Validate(); err != nil {
-			return err
-		}
-		if reflect.DeepEqual(b, prev) {
+		if patch == nil || c.Confirm {
 			return nil
 		}
-		for _, w := range b.Windows {
-			if _, err := time.LoadLocation(w.TimeZone); err != nil {
-				return api.Invalid("windows", "%.70q is not a time zone; use an IANA name, such as Europe/Berlin or UTC", w.TimeZone)
-			}
-		}
-		dueFrom, err := op.reschedulePatch(t, b, c.Confirm)
-		if patch := api.RecurringPatchOf(err); patch != nil {
-			// The error says that the new budget would start recurring package updates, which the caller
-			// has not confirmed. Record those updates, so that a dry run can show their impact.
-			turns := recurringTurns(patch)
-			turns.Window = new(windowStatus(b.Windows, t.Now))
-			core.Assume(ctx, turns)
-		}
-		if err != nil {
-			return err
-		}
-		document, err := json.Marshal(b)
-		if err != nil {
-			return err
-		}
-		if _, err := t.Exec(setBudgetQuery, string(document), dueFrom); err != nil {
-			return err
-		}
-		_, err = t.Audit(ActionSetBudget, "budget/fleet", db.Detail{"from": prev, "to": b})
-		return err
+		// Record the updates that the caller has not confirmed, so that a dry run can show their impact.
+		turns := recurringTurns(patch)
+		turns.Window = new(windowStatus(b.Windows, t.Now))
+		core.Assume(ctx, turns)
+		return api.UnconfirmedPatch(*patch)
 	})
 	return b, err
+}
+
+// ChangeBudget applies c to the disruption budget in t, and returns the result. If patch is not nil, the change
+// starts that recurring patch, and the caller must fail t unless the operator has confirmed it. c.Confirm is ignored.
+func (s *Service) ChangeBudget(t *store.Tx, c api.BudgetChange) (b api.Budget, patch *api.RecurringPatch, err error) {
+	prev, err := s.FindBudget(t)
+	if err != nil {
+		return b, nil, err
+	}
+	b = c.Apply(prev)
+	if err := b.Validate(); err != nil {
+		return b, nil, err
+	}
+	if reflect.DeepEqual(b, prev) {
+		return b, nil, nil
+	}
+	for _, w := range b.Windows {
+		if _, err := time.LoadLocation(w.TimeZone); err != nil {
+			return b, nil, api.Invalid("windows", "%.70q is not a time zone; use an IANA name, such as Europe/Berlin or UTC", w.TimeZone)
+		}
+	}
+	dueFrom, patch, err := s.reschedulePatch(t, b)
+	if err != nil {
+		return b, nil, err
+	}
+	document, err := json.Marshal(b)
+	if err != nil {
+		return b, nil, err
+	}
+	if _, err := t.Exec(setBudgetQuery, string(document), dueFrom); err != nil {
+		return b, nil, err
+	}
+	_, err = t.Audit(ActionSetBudget, "budget/fleet", db.Detail{"from": prev, "to": b})
+	return b, patch, err
 }
 
 // Budget returns the disruption budget with its current use. If the recurring package update was missed

@@ -26,6 +26,12 @@ type Review planner.Review
 // through ReviewChange, which TestChangesAreReviewed enforces. The caller must fail the transaction if the
 // review is not acceptable; see Accept.
 func ReviewChange(t *store.Tx, change func() error) (Review, error) {
+	return ReviewApply(t, false, change)
+}
+
+// ReviewApply is ReviewChange. If restricted is true, the planner does not get what a read-only caller may
+// not see, so that the review cannot reveal it. Such a review is no basis for committing t.
+func ReviewApply(t *store.Tx, restricted bool, change func() error) (Review, error) {
 	// Read the target blueprint now, and not after calling change. That function may replace the target,
 	// and reading the new one would put an uncommitted blueprint into the store's cache.
 	_, target, err := t.Store.FindTargetBlueprint(t)
@@ -44,6 +50,9 @@ func ReviewChange(t *store.Tx, change func() error) (Review, error) {
 	after, err := t.Store.ReadPlannerInput(t, target)
 	if err != nil {
 		return Review{}, err
+	}
+	if restricted {
+		before, after = withoutSecrets(before), withoutSecrets(after)
 	}
 	r := Review(planner.ReviewChange(before, after))
 	fatal, err := t.Store.ControlPlane.Obstacles(t, &before, &after, r.Impacts)

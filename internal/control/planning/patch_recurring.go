@@ -42,7 +42,7 @@ type patchSchedule struct {
 }
 
 func (s *Service) findSchedule(from db.Querier, now time.Time) (patchSchedule, error) {
-	budget, err := s.findBudget(from)
+	budget, err := s.FindBudget(from)
 	if err != nil {
 		return patchSchedule{}, err
 	}
@@ -249,13 +249,13 @@ func (p patchSchedule) describe(nodeIDs []string) api.RecurringPatch {
 }
 
 // reschedulePatch checks how replacing the disruption budget with newBudget affects recurring patching.
-// It returns the time from which maintenance windows need a patch (patchSchedule.dueFrom). Unless the
-// operator has confirmed it, it refuses a change that selects other nodes for patching, adds reboots, or
-// makes a patch due now.
-func (s *Service) reschedulePatch(t *store.Tx, newBudget api.Budget, confirmed bool) (dueFrom time.Time, err error) {
+// It returns the time from which maintenance windows need a patch (patchSchedule.dueFrom). If the change
+// selects other nodes for patching, adds reboots, or makes a patch due now, it also returns that patch, which
+// the operator must confirm.
+func (s *Service) reschedulePatch(t *store.Tx, newBudget api.Budget) (dueFrom time.Time, patch *api.RecurringPatch, err error) {
 	before, err := s.findSchedule(t, t.Now)
 	if err != nil {
-		return dueFrom, err
+		return dueFrom, nil, err
 	}
 	after := before
 	after.Budget, after.window = newBudget, windowStatus(newBudget.Windows, t.Now)
@@ -274,23 +274,20 @@ func (s *Service) reschedulePatch(t *store.Tx, newBudget api.Budget, confirmed b
 	becomesDue := after.isDue() && !before.isDue()
 	disrupts := changesSelector || addsReboot || becomesDue
 	if newBudget.PatchSelector == "" || !disrupts {
-		return dueFrom, nil
+		return dueFrom, nil, nil
 	}
 	if changesSelector {
 		// SelectNodes refuses a label or name that no node has, as a probable typo. An unchanged selector
 		// is not checked, because it stays valid when its last node is gone.
 		if _, err := store.SelectNodes(t, newBudget.PatchSelector); err != nil {
-			return dueFrom, err
+			return dueFrom, nil, err
 		}
 	}
 	ids, err := after.selectNodes(t)
 	if err != nil {
-		return dueFrom, err
+		return dueFrom, nil, err
 	}
-	if confirmed {
-		return dueFrom, nil
-	}
-	return dueFrom, api.UnconfirmedPatch(after.describe(ids))
+	return dueFrom, new(after.describe(ids)), nil
 }
 
 // explainsUnpatchedNodes reports whether an ended rollout must stay in the blueprint when a new rollout,

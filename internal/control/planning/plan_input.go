@@ -247,7 +247,7 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 	if state.Seed, err = f.readSeed(r); err != nil {
 		return err
 	}
-	if state.Budget, err = f.s.findBudget(r); err != nil {
+	if state.Budget, err = f.s.FindBudget(r); err != nil {
 		return err
 	}
 	if state.Modules, err = f.readModules(r, state.Blueprint, writes); err != nil {

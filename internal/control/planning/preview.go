@@ -54,7 +54,9 @@ func (s *Service) Preview(ctx context.Context, w planner.WhatIf) (d planner.Chan
 		if err := s.addPowerOffs(ctx, targeted); err != nil {
 			return d, err
 		}
-		if err := s.addExposures(ctx, targeted); err != nil {
+	}
+	if w.Event == lifecycle.Expunge || w.Event == lifecycle.Disable {
+		if err := s.addExposures(ctx, targeted, w.Event); err != nil {
 			return d, err
 		}
 	}
@@ -117,9 +119,13 @@ func (s *Service) addHardwareWarnings(ctx context.Context, nodes []api.NodeImpac
 
 var burningNodesQuery = db.Define("burn-ins/of-nodes", `SELECT node_id, TRUE FROM burn_ins WHERE deadline >= 0`)
 
-// addExposures warns, for each node that is to be expunged, of the master key and the secrets that the node
-// knows. They must be changed after the expunge.
-func (s *Service) addExposures(ctx context.Context, nodes []api.NodeImpact) error {
+// addExposures warns, for each node that the event e expunges or disables, of the master key and the secrets that
+// the node knows. They must be changed after an expunge. A disabled machine may be trusted again.
+func (s *Service) addExposures(ctx context.Context, nodes []api.NodeImpact, e api.Event) error {
+	when := "afterwards"
+	if e == lifecycle.Disable {
+		when = "if it was compromised"
+	}
 	holders, err := s.KeyHolders(ctx)
 	if err != nil {
 		return err
@@ -127,14 +133,14 @@ func (s *Service) addExposures(ctx context.Context, nodes []api.NodeImpact) erro
 	for i := range nodes {
 		n := &nodes[i]
 		if slices.ContainsFunc(holders, func(h store.KeyHolder) bool { return h.NodeID == n.ID && h.Holds() }) {
-			n.Other = append(n.Other, "may know the master key, which you must rotate afterwards")
+			n.Other = append(n.Other, "may know the master key, which you must rotate "+when)
 		}
 		known, err := s.KnownSecrets(ctx, n.ID, false)
 		if err != nil {
 			return err
 		}
 		if len(known) > 0 {
-			n.Other = append(n.Other, "knows secrets that you must change afterwards: "+api.JoinList(known))
+			n.Other = append(n.Other, "knows secrets that you must change "+when+": "+api.JoinList(known))
 		}
 	}
 	return nil

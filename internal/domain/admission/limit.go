@@ -51,9 +51,10 @@ var (
 // documents holds the default limits within the types that describe software. They contain scripts, keys and
 // lists of packages, which the tools on a node accept at almost any size. Their validation has finer limits.
 var documents = map[reflect.Type]limit{
-	reflect.TypeFor[module.Module]():        {text: 1 << 20, items: resource.MaxResources},
-	reflect.TypeFor[resource.Declaration](): {text: 1 << 20, items: resource.MaxResources},
-	reflect.TypeFor[api.Image]():            {text: 1 << 20, items: api.MaxPackages},
+	reflect.TypeFor[module.Module]():         {text: 1 << 20, items: resource.MaxResources},
+	reflect.TypeFor[api.NodeConfiguration](): {text: 1 << 20, items: resource.MaxResources},
+	reflect.TypeFor[resource.Declaration]():  {text: 1 << 20, items: resource.MaxResources},
+	reflect.TypeFor[api.Image]():             {text: 1 << 20, items: api.MaxPackages},
 }
 
 // A field is a struct type and the name of one of its fields.
@@ -107,6 +108,8 @@ var exceptions = map[field]limit{
 	fieldOf[api.MachineChange]("Note"):                     {text: 2 * api.MaxNoteBytes},
 	fieldOf[api.MachineImport]("Confirm"):                  fleetList,
 	fieldOf[api.MachineImport]("Rows"):                     {items: 2 * api.MaxImportRows},
+	fieldOf[api.MaintenanceConfiguration]("PatchSelector"): selector,
+	fieldOf[api.NodeConfiguration]("Values"):               contents,
 	fieldOf[api.PatchRequest]("GiveUp"):                    fleetList,
 	fieldOf[api.PatchRequest]("NodeIDs"):                   fleetList,
 	fieldOf[api.PatchRequest]("Remove"):                    fleetList,

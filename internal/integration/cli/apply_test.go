@@ -19,6 +19,7 @@ func TestGitHowTo(t *testing.T) {
 	t.Parallel()
 	page := clitest.ReadPage(t, "how-to/manage-a-fleet-from-git.md").Text
 	f := clitest.StartNodes(t, 2)
+	usualKey, readOnlyKey := f.Vars["MUSTER_KEY"], createKey(t, f, api.ScopeReadOnly)
 	commands := 0
 	for _, block := range regexp.MustCompile("(?s)```(yaml|console)\n(.*?)```").FindAllStringSubmatch(page, -1) {
 		if block[1] == "yaml" {
@@ -37,6 +38,10 @@ func TestGitHowTo(t *testing.T) {
 					t.Fatal(err)
 				}
 				continue
+			}
+			f.Vars["MUSTER_KEY"] = usualKey
+			if rest, isReadOnly := strings.CutPrefix(command, "MUSTER_KEY=$READ_ONLY_KEY "); isReadOnly {
+				command, f.Vars["MUSTER_KEY"] = rest, readOnlyKey
 			}
 			typed := clitest.Step{Command: strings.TrimPrefix(command, "muster "), Output: want, Input: "n\n"}
 			if strings.Contains(want, "error:") {

@@ -300,11 +300,13 @@ func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {
 			}
 		}
 		read(http.MethodPost, "/v1/dry-runs", "/v1/dry-runs", api.DryRunRequest{Requests: addProbe})
+		read(http.MethodPost, "/v1/configuration/preview", "/v1/configuration/preview", api.Configuration{Modules: []module.Module{probe}})
 		if name != "viewer" {
 			continue
 		}
 		for _, route := range []string{"/v1/events", "/v1/audit", "/v1/plan", "/v1/modules/{name}", "/v1/blueprints/{ref}", "/v1/nodes/{id}/declaration",
-			"/v1/nodes/{id}/report", "/v1/nodes/{id}/owned", "/v1/placements/{id}", "/v1/explain/{kind}/{id}", "/v1/webhooks"} {
+			"/v1/nodes/{id}/report", "/v1/nodes/{id}/owned", "/v1/placements/{id}", "/v1/explain/{kind}/{id}", "/v1/webhooks",
+			"/v1/configuration/preview"} {
 			if !served[route] {
 				t.Errorf("%s was not read", route)
 			}

@@ -130,7 +130,7 @@ func TestDeployKeyAppliesConfiguration(t *testing.T) {
 	config := MustCall(p, ci.Export)
 	m, err := module.Parse("test", []byte(`{"module": "motd", "version": 1, "place": {"each_node": true}, "resources": [{"file": {"path": "/etc/motd", "content": "x"}}]}`))
 	p.OK(err)
-	config.Modules, config.Nodes = []module.Module{m}, []api.NodeLabels{{Node: h.Node, Labels: map[string]string{"role": "web"}}}
+	config.Modules, config.Nodes = []module.Module{m}, []api.NodeConfiguration{{Node: h.Node, Labels: map[string]string{"role": "web"}}}
 	config.ExpectedMachines = []api.ExpectedRow{{Serial: "LATER"}}
 	if r, err := ci.Apply(ctx, api.ApplyRequest{Configuration: config}); err != nil || len(r.Changes) != 3 {
 		t.Fatalf("%+v, %v", r, err)

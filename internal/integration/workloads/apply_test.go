@@ -27,7 +27,7 @@ func TestApplyIsAtomicAndIdempotent(t *testing.T) {
 		good := api.Configuration{
 			Modules:          []module.Module{moduleAfter("a", "b"), moduleAfter("b")},
 			BootPolicy:       &policy,
-			Nodes:            []api.NodeLabels{{Node: n[0], Labels: map[string]string{"rack": "r1"}}},
+			Nodes:            []api.NodeConfiguration{{Node: n[0], Labels: map[string]string{"rack": "r1"}}},
 			ExpectedMachines: []api.ExpectedRow{{Serial: "LATER", Rack: "r2"}},
 		}
 		// apply returns the number of changes and whether anything was audited.
@@ -46,7 +46,7 @@ func TestApplyIsAtomicAndIdempotent(t *testing.T) {
 		bad := good
 		bad.Modules = append(slices.Clone(good.Modules), moduleAfter("pin"))
 		bad.Modules[2].Place = module.Rule{Pinned: []string{"nowhere"}}
-		bad.Nodes = append(slices.Clone(good.Nodes), api.NodeLabels{Node: "nobody"})
+		bad.Nodes = append(slices.Clone(good.Nodes), api.NodeConfiguration{Node: "nobody"})
 		bad.ExpectedMachines = []api.ExpectedRow{{Serial: "LATER", Hostname: "not valid"}}
 		_, audited, err := apply(api.ApplyRequest{Configuration: bad})
 		var fields []string
@@ -84,14 +84,15 @@ func TestLabelChangesNeedConfirmation(t *testing.T) {
 		m.Place.Where = map[string]string{"role": "web"}
 		Must[api.ModuleVersion](t)(s.At(StartTime, Ada).AddModule(ctx, api.AddModuleRequest{Module: m}))
 
-		onlySecond := api.Configuration{Nodes: []api.NodeLabels{{Node: n[1], Labels: map[string]string{"a": "b"}}}}
+		onlySecond := api.Configuration{Nodes: []api.NodeConfiguration{{Node: n[1], Labels: map[string]string{"a": "b"}}}}
 		Must[api.ApplyResult](t)(s.Apply.As(Ada).Apply(ctx, api.ApplyRequest{Configuration: onlySecond, Prune: true})) // keeps imported labels
+		noLabels := api.NodeConfiguration{Node: n[0], Labels: map[string]string{}}
 		unlabel := api.LabelChange{Remove: []string{"role"}, Confirm: []string{"other"}}
 		for route, err := range map[string]error{
 			"label":  ErrorOf(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{n[0]}, Labels: unlabel})),
 			"bulk":   ErrorOf(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: n, Labels: unlabel})),
 			"import": ErrorOf(s.At(StartTime, Ada).ImportMachines(ctx, api.MachineImport{Rows: row("wbe")})),
-			"apply":  ErrorOf(s.Apply.As(Ada).Apply(ctx, api.ApplyRequest{Configuration: api.Configuration{Nodes: []api.NodeLabels{{Node: n[0]}}}})),
+			"apply":  ErrorOf(s.Apply.As(Ada).Apply(ctx, api.ApplyRequest{Configuration: api.Configuration{Nodes: []api.NodeConfiguration{noLabels}}})),
 		} {
 			if diff := cmp.Diff([]api.Impact{{Module: "web", MatchesNoNode: true}}, api.ImpactsOf(err)); diff != "" {
 				t.Errorf("%s: %v\n%s", route, err, diff)

@@ -51,7 +51,7 @@ func (w *simulation) apply(words []string) error {
 		} else if m := w.names[parts[0]]; m != nil && m.nodeID != "" {
 			labels := m.labels()
 			maps.Copy(labels, parseLabels(parts[1:]))
-			request.Nodes = append(request.Nodes, api.NodeLabels{Node: m.nodeID, Labels: labels})
+			request.Nodes = append(request.Nodes, api.NodeConfiguration{Node: m.nodeID, Labels: labels})
 		}
 	}
 	err := acceptImpacts(func(confirm []string) error {

@@ -1,0 +1,227 @@
+package cli_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// createKey returns the secret of a new API key.
+func createKey(t *testing.T, f *clitest.Fleet, scope api.Scope) string {
+	t.Helper()
+	var created struct{ Secret string }
+	printed := f.Succeed("auth key create -o json --scope " + string(scope))
+	if err := json.Unmarshal([]byte(printed), &created); err != nil {
+		t.Fatalf("decoding the new key: %v", err)
+	}
+	return created.Secret
+}
+
+// nodeWithSecrets is the document of web1, with %s in each kind of hidden field.
+const nodeWithSecrets = `node: web1
+values: {password: "%[1]s", plain: "%[1]s"}
+resources:
+- file: {path: /etc/a, secret: true, template: "{{ password }}"}
+- file: {path: /etc/b, secret: true, content: "%[1]s"}
+`
+
+// moduleWithSecrets is a module with %s in each kind of hidden field.
+const moduleWithSecrets = `module: app
+place: {replicas: 1}
+values: {token: "%[1]s", plain: "0644"}
+on_expunge: [{webhook: "https://hooks.example.net/%[1]s"}]
+resources:
+- container: {name: app, image: "nginx:1.27", environment: {A: "%[1]s", B: "{{ values.token }}"}}
+`
+
+func TestExportKeepsOwnSecretsAsHashes(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	document := strings.Replace(fmt.Sprintf(nodeWithSecrets, "hunter2"), `, plain: "hunter2"`, "", 1)
+	if printed := f.Expect(cmdutil.ExitOK, document, "apply -f -"+clitest.Wait); strings.Contains(printed, "hunter2") {
+		t.Errorf("apply printed a secret:\n%s", printed)
+	}
+	f.Succeed("machine config report web1", "/etc/b")
+	f.Succeed(`maintenance set --window "mon-wed 02:00 90m UTC"`)
+
+	exported := f.Succeed("export", "password: sha256:", "mon,tue,wed 02:00 1h30m UTC")
+	if strings.Contains(exported, "hunter2") {
+		t.Errorf("export printed a secret:\n%s", exported)
+	}
+	f.Expect(cmdutil.ExitOK, exported, "apply -f - --prune"+clitest.Wait, "^no changes\n")
+	f.Expect(cmdutil.ExitUsage, "{node: web1, resources: []}", "apply -f - --yes", "password is a secret of a file that no longer uses it")
+
+	f.Vars["MUSTER_KEY"] = createKey(t, f, api.ScopeReadOnly)
+	f.Expect(cmdutil.ExitOK, exported, "apply -f - --dry-run", "no changes in the visible fields, 3 hidden fields not compared")
+	f.Expect(cmdutil.ExitForbidden, "", "export", "cannot export node web1")
+}
+
+func TestPruneLeavesOmittedPartsAlone(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	const everything = `{node: web1, labels: {a: b}, values: {v: x}, resources: [{directory: {path: /srv/one}}]}
+---
+{node: web2, values: {v: y}}
+---
+budget: {domain: rack}
+---
+maintenance: {windows: ["sat 02:00 4h UTC"]}`
+	f.Expect(cmdutil.ExitOK, everything, "apply -f -")
+	want := f.Succeed("export")
+	for _, partial := range []string{"{node: web1, labels: {a: b}}", "{node: web2, values: {v: y}}", "budget: {}", "maintenance: {}"} {
+		f.Expect(cmdutil.ExitOK, partial, "apply -f - --prune", "no changes")
+	}
+	if diff := cmp.Diff(want, f.Succeed("export")); diff != "" {
+		t.Errorf("partial files changed the configuration (-want +got):\n%s", diff)
+	}
+}
+
+func TestApplyAsksBeforeRiskyChangesOfNodes(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	const both = "{node: web1, resources: [{directory: {path: /srv/one}}]}\n---\n{node: web2, resources: [{directory: {path: /srv/one}}]}"
+	const patching = "{node: web1, labels: {patch: auto}}\n---\nmaintenance: {windows: [\"sat 02:00 1m UTC\"], patch_selector: patch=auto}"
+	for _, step := range []struct{ files, warning string }{
+		{both, "own resources of web1(,| and) web2 would change at once"},
+		{"{node: web1, resources: []}", "node web1 would lose directory:/srv/one"},
+		{patching, "install security updates and reboot in each maintenance window"},
+	} {
+		file := f.WriteFile("step.yaml", step.files)
+		f.Expect(cmdutil.ExitFailed, "n\n", "apply -f "+file, step.warning, "not confirmed")
+		f.Succeed("apply --yes -f "+file+clitest.Wait, " changed, 0 removed")
+		f.Succeed("apply -f "+file, "no changes")
+	}
+	f.Succeed("audit ls", "set_budget")
+}
+
+func TestInvalidNodeOrWindowChangesNothing(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	want := f.Succeed("export")
+	file := f.WriteFile("bad.yaml", `{node: web1, values: {v: x}}
+---
+budget: {domain: rack}
+---
+node: web2
+resources:
+- file: {path: relative, content: x}
+---
+maintenance:
+  windows: ["sat 02:00 4h Nowhere/Else"]
+`)
+	f.Expect(cmdutil.ExitUsage, "", "apply -f "+file, `bad.yaml:7: resources\[0\]`, "bad.yaml:10: maintenance.windows")
+	if diff := cmp.Diff(want, f.Succeed("export")); diff != "" {
+		t.Errorf("a refused apply changed the configuration (-want +got):\n%s", diff)
+	}
+}
+
+func TestApplyWarnsOfRemovedNode(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	const files = "{node: web2, labels: {a: b}, values: {v: x}}\n---\nexpected_machine: {serial: SIM00002, hostname: web2, labels: {c: d}}"
+	f.Expect(cmdutil.ExitOK, files, "apply -f -")
+	dir := filepath.Join(f.Dir, "fleet")
+	f.Succeed("export --dir " + dir)
+	f.Succeed("machine expunge web2 --yes --serial SIM00002")
+	f.Succeed("apply --prune -f "+dir+clitest.Wait, "warning: node web2 was removed from the fleet", "no changes")
+	f.Expect(cmdutil.ExitUsage, "{node: web9, labels: {}}", "apply -f -", "no node has the hostname")
+}
+
+func TestConfigSetWarnsOfUnusedValue(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	f.Expect(cmdutil.ExitOK, `{module: m, place: {each_node: true}, values: {used: x}, resources: [{directory: {path: /srv/m}}]}`, "module add -")
+	const own = `{values: {used: a, own: b, usde: c}, resources: [{file: {path: /etc/a, template: "{{ own }}"}}]}`
+	_, _, stderr := f.Run(own, "machine config set web1 -")
+	if strings.Count(stderr, "no module uses") != 1 || !strings.Contains(stderr, "the value usde of node web1") {
+		t.Errorf("machine config set printed %q, want one warning, about usde", stderr)
+	}
+}
+
+// A read-only caller gets the same answer whether or not it has guessed the hidden fields.
+func TestReadOnlyPreviewIsNoOracle(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	const earlier, current, wrong = "0640", "hunter2", "0600"
+	f.Expect(cmdutil.ExitOK, fmt.Sprintf(moduleWithSecrets, earlier), "apply -f -"+clitest.Wait)
+	f.Expect(cmdutil.ExitOK, fmt.Sprintf(moduleWithSecrets+"---\n"+nodeWithSecrets, current), "apply -f -"+clitest.Wait)
+	const visibleChange = "- directory: {path: /srv/new}\n"
+	f.Expect(cmdutil.ExitOK, fmt.Sprintf(moduleWithSecrets+visibleChange, earlier), "module add --store-only -")
+	usualKey, before := f.Vars["MUSTER_KEY"], f.Succeed("export")+f.Succeed("module show app -o json")
+	f.Vars["MUSTER_KEY"] = createKey(t, f, api.ScopeReadOnly)
+
+	const probe = `{module: probe, place: {each_node: true}, values: {plain: "0644"}, resources: [{file: {path: /p, content: x, mode: "{{ values.plain }}"}}]}`
+	for name, c := range map[string]struct{ files, want string }{
+		"the desired module":        {moduleWithSecrets, `"field": "on_expunge[0].webhook"`},
+		"the newest version":        {moduleWithSecrets + visibleChange, `"app": 4`},
+		"an old version by number":  {moduleWithSecrets + "version: 1\n", `"app": 4`},
+		"a node":                    {nodeWithSecrets, `"field": "values.plain"`},
+		"a node with a new file":    {nodeWithSecrets + visibleChange, "/srv/new"},
+		"a module that uses values": {probe + " # %s", "may be refused"},
+	} {
+		preview := func(guess string) string {
+			code, stdout, stderr := f.Run(fmt.Sprintf(c.files, guess), "apply -f - --dry-run -o json")
+			return fmt.Sprintf("exit code %d\n%s%s", code, stdout, stderr)
+		}
+		got := preview(wrong)
+		if !strings.HasPrefix(got, "exit code 0\n") || !strings.Contains(got, c.want) {
+			t.Errorf("%s: the preview did not succeed with %s:\n%s", name, c.want, got)
+		}
+		if strings.Contains(got, current) || strings.Contains(got, earlier) || strings.Contains(got, "sha256:") {
+			t.Errorf("%s: the preview shows a secret or its hash:\n%s", name, got)
+		}
+		for _, guess := range []string{current, earlier} {
+			if diff := cmp.Diff(got, preview(guess)); diff != "" {
+				t.Errorf("%s: the preview reveals that %s is right (-wrong +right):\n%s", name, guess, diff)
+			}
+		}
+	}
+	f.Expect(cmdutil.ExitForbidden, probe, "apply -f - --yes")
+
+	f.Vars["MUSTER_KEY"] = usualKey
+	if diff := cmp.Diff(before, f.Succeed("export")+f.Succeed("module show app -o json")); diff != "" {
+		t.Errorf("the previews changed the configuration (-before +after):\n%s", diff)
+	}
+}
+
+func TestReadOnlyPreviewShowsHarmAndErrors(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	f.Succeed("module add " + f.ModuleFile("web", "each_node: true") + clitest.Wait)
+	f.Vars["MUSTER_KEY"] = createKey(t, f, api.ScopeReadOnly)
+	f.Succeed("apply --dry-run -f "+f.ModuleFile("web", "each_node: true, where: {role: wbe}"), "would match no node", "would restart or move")
+	f.Expect(cmdutil.ExitUsage, "", "apply --dry-run -f "+f.ModuleFile("web", "replicas: 1"), "use a different module name")
+	f.Expect(cmdutil.ExitOK, "boot_policy: {auto_enroll: false, answer_only_pxe: true}", "apply --dry-run -f -", "~ boot_policy")
+}
+
+func TestDisableNamesSecrets(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	f.Expect(cmdutil.ExitOK, "value\n", "secret set db")
+	f.Expect(cmdutil.ExitOK, `{node: web1, resources: [{file: {path: /etc/db, secret: true, template: "{{ secret_db }}"}}]}`, "apply -f -"+clitest.Wait)
+	f.Succeed("machine disable web1 --yes", "knows secrets that you must change if it was compromised: db")
+}
+
+func TestOperatorRemovalListsSSHKeys(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl maria@laptop"
+	f.Expect(cmdutil.ExitOK, "a long enough password\n", "auth operator create maria --role admin")
+	f.Succeed("boot policy set --ssh-key " + f.WriteFile("key.pub", key))
+	const files = `{module: users, place: {each_node: true}, resources: [{user: {name: deploy, ssh_keys: ["%s"]}}, {user: {name: sam}}]}
+---
+{node: web1, resources: [{user: {name: maria}}]}`
+	f.Expect(cmdutil.ExitOK, fmt.Sprintf(files, key), "apply -f -")
+	printed := f.Succeed("auth operator rm maria --yes", `"maria@laptop" logs in as root.*--rm-ssh-key SHA256:`, "module/users: user deploy", "node/.*: user maria")
+	if strings.Contains(printed, "user sam") {
+		t.Errorf("operator rm lists another person's account:\n%s", printed)
+	}
+}
