@@ -109,7 +109,8 @@ func (o *Operation) Permits(c Caller) bool {
 // has no effect to repeat, and saving its response would let a read-only caller write.
 func (o *Operation) AcceptsIdempotencyKey() bool {
 	isStreamed := o.Consumes != "" || o.Produces != ""
-	if o.IsRead() || isStreamed || o.LongPoll || o == OpPreviewApply {
+	changesNothing := o.IsRead() || o == OpPreviewApply
+	if changesNothing || isStreamed || o.LongPoll {
 		return false
 	}
 	admin, anonymous := Caller{Operator: "admin", Role: Admin}, Caller{}

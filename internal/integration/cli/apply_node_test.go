@@ -130,7 +130,7 @@ func TestApplyWarnsOfRemovedNode(t *testing.T) {
 	f.Expect(cmdutil.ExitOK, files, "apply -f -")
 	dir := filepath.Join(f.Dir, "fleet")
 	f.Succeed("export --dir " + dir)
-	f.Succeed("machine expunge web2 --yes --serial SIM00002")
+	f.Succeed("machine expunge web2 --reason lost --yes --serial SIM00002")
 	f.Succeed("apply --prune -f "+dir+clitest.Wait, "warning: node web2 was removed from the fleet", "no changes")
 	f.Expect(cmdutil.ExitUsage, "{node: web9, labels: {}}", "apply -f -", "no node has the hostname")
 }
@@ -155,10 +155,13 @@ func TestReadOnlyPreviewIsNoOracle(t *testing.T) {
 	f.Expect(cmdutil.ExitOK, fmt.Sprintf(moduleWithSecrets+"---\n"+nodeWithSecrets, current), "apply -f -"+clitest.Wait)
 	const visibleChange = "- directory: {path: /srv/new}\n"
 	f.Expect(cmdutil.ExitOK, fmt.Sprintf(moduleWithSecrets+visibleChange, earlier), "module add --store-only -")
+	// The node's value is not a valid path, and the error quotes it to a caller who may see it.
+	const probe = `{module: probe, place: {each_node: true}, values: {plain: /p}, resources: [{file: {path: "{{ values.plain }}", content: x}}]}`
+	f.Expect(cmdutil.ExitOK, `{module: probe, place: {each_node: true}, resources: [{file: {path: /p, content: x}}]}`, "apply -f -"+clitest.Wait)
+	f.Expect(cmdutil.ExitUsage, probe, "apply -f - --dry-run", current)
 	usualKey, before := f.Vars["MUSTER_KEY"], f.Succeed("export")+f.Succeed("module show app -o json")
 	f.Vars["MUSTER_KEY"] = createKey(t, f, api.ScopeReadOnly)
 
-	const probe = `{module: probe, place: {each_node: true}, values: {plain: "0644"}, resources: [{file: {path: /p, content: x, mode: "{{ values.plain }}"}}]}`
 	for name, c := range map[string]struct{ files, want string }{
 		"the desired module":        {moduleWithSecrets, `"field": "on_expunge[0].webhook"`},
 		"the newest version":        {moduleWithSecrets + visibleChange, `"app": 4`},

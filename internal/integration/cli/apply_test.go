@@ -19,6 +19,7 @@ func TestGitHowTo(t *testing.T) {
 	t.Parallel()
 	page := clitest.ReadPage(t, "how-to/manage-a-fleet-from-git.md").Text
 	f := clitest.StartNodes(t, 2)
+	f.Succeed("rollout budget set --max-unavailable 10%") // the default, which a simulated fleet lacks
 	usualKey, readOnlyKey := f.Vars["MUSTER_KEY"], createKey(t, f, api.ScopeReadOnly)
 	commands := 0
 	for _, block := range regexp.MustCompile("(?s)```(yaml|console)\n(.*?)```").FindAllStringSubmatch(page, -1) {
