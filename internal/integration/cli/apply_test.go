@@ -16,7 +16,9 @@ import (
 
 func TestGitHowTo(t *testing.T) {
 	t.Parallel()
-	if commands := typeGuide(t, clitest.StartNodes(t, 2), "how-to/manage-a-fleet-from-git.md"); commands < 9 {
+	f := clitest.StartNodes(t, 2)
+	f.Succeed("rollout budget set --max-unavailable 10%") // the default, which a simulated fleet lacks
+	if commands := typeGuide(t, f, "how-to/manage-a-fleet-from-git.md"); commands < 9 {
 		t.Errorf("ran only %d commands", commands)
 	}
 }
@@ -24,6 +26,7 @@ func TestGitHowTo(t *testing.T) {
 // typeGuide writes a page's files and runs its commands, in order. Each file starts with its name in a comment.
 func typeGuide(t *testing.T, f *clitest.Fleet, pageName string) (commands int) {
 	page := clitest.ReadPage(t, pageName).Text
+	usualKey, readOnlyKey := f.Vars["MUSTER_KEY"], createKey(t, f, api.ScopeReadOnly)
 	for _, block := range regexp.MustCompile("(?s)```(yaml|jinja|console)\n(.*?)```").FindAllStringSubmatch(page, -1) {
 		if block[1] != "console" {
 			name := strings.Fields(block[2])[1]
@@ -41,6 +44,10 @@ func typeGuide(t *testing.T, f *clitest.Fleet, pageName string) (commands int) {
 					t.Fatal(err)
 				}
 				continue
+			}
+			f.Vars["MUSTER_KEY"] = usualKey
+			if rest, isReadOnly := strings.CutPrefix(command, "MUSTER_KEY=$READ_ONLY_KEY "); isReadOnly {
+				command, f.Vars["MUSTER_KEY"] = rest, readOnlyKey
 			}
 			typed := clitest.Step{Command: strings.TrimPrefix(command, "muster "), Output: want, Input: "n\n"}
 			if strings.Contains(want, "error:") {
