@@ -59,7 +59,7 @@ func inlineSource(f *resource.File, read SourceReader) (size int, err error) {
 	if hasBothSources || cmp.Or(f.Content, f.ContentBase64, f.Template, f.URL) != "" {
 		return 0, errors.New("the file already has other content")
 	}
-	text, err := readSource(name, read)
+	text, err := ReadSource(name, read)
 	if err != nil {
 		return 0, fmt.Errorf("cannot read %q: %w", name, err)
 	}
@@ -78,10 +78,10 @@ func inlineSource(f *resource.File, read SourceReader) (size int, err error) {
 	return len(text), nil
 }
 
-// readSource returns the content of the named file, which must be in the module's directory or in
+// ReadSource returns the content of the named file, which must be in the module's directory or in
 // a sibling directory that also holds a module. Without this limit, someone else's module could
 // name an operator's private file, and adding the module would upload that file.
-func readSource(name string, read SourceReader) ([]byte, error) {
+func ReadSource(name string, read SourceReader) ([]byte, error) {
 	errOutside := errors.New("the path must be below the module's directory, or be ../NAME/FILE in another module's")
 	// On Windows, a backslash or a drive letter could lead out of the directory.
 	isCleanRelative := !path.IsAbs(name) && path.Clean(name) == name && !strings.ContainsAny(name, `\:`)

@@ -11,6 +11,11 @@ import (
 // values.
 var factNames = []string{"address", "arch", "firmware", "hostname", "kernel", "node_id", "os", "os_codename", "os_version", "server_uuid"}
 
+// IsAgentVariable reports whether name is a fact, a secret or a part of a grant, which the agent substitutes.
+func IsAgentVariable(name string) bool {
+	return slices.Contains(factNames, name) || isGrantValue(name) || isSecretValue(name)
+}
+
 // Text returns the file's content, or "" for a file that is downloaded or has no contents. The given map has the
 // values of the template's variables. Text returns an error for an invalid template, a variable missing from
 // the map, invalid base64, and a Source that has not been loaded.

@@ -181,10 +181,10 @@ func (x *expander) readTemplate(name, from string) (file, source string, err err
 	var content []byte
 	err = fs.ErrNotExist
 	if from != "" && !path.IsAbs(name) {
-		content, err = readSource(path.Join(path.Dir(from), name), read)
+		content, err = module.ReadSource(path.Join(path.Dir(from), name), read)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
-		content, err = readSource(path.Clean(name), read)
+		content, err = module.ReadSource(path.Clean(name), read)
 	}
 	if err != nil {
 		return "", "", err

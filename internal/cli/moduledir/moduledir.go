@@ -70,7 +70,7 @@ func (d Document) TouchSources(open Opener) {
 	for _, r := range resourceNodes(d.Root) {
 		for _, key := range []string{"source", "template_source"} {
 			if source := field(field(r, "file"), key); source != nil && read != nil {
-				_, _ = readSource(source.Value, read) // Expand reports a missing file, if it needs it.
+				_, _ = module.ReadSource(source.Value, read) // Expand reports a missing file, if it needs it.
 			}
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/internal/cli/jinja"
 )
 
@@ -18,7 +19,9 @@ var lateRoots = []string{
 	"node", "placement", "values", "disk", "transient", "dns", "overlay", "module", module.Peers, module.Fleet, module.Admitted,
 }
 
-func isLate(name string) bool { return slices.Contains(lateRoots, name) || isAgentVariable(name) }
+func isLate(name string) bool {
+	return slices.Contains(lateRoots, name) || resource.IsAgentVariable(name)
+}
 
 // A definition is the value that one file gives to a variable.
 type definition struct {

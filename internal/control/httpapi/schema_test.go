@@ -40,12 +40,18 @@ func editorSchemas(t *testing.T) map[string]schema {
 	types["Module"]["required"] = []string{"module"}
 	delete(types["ExpectedRow"]["properties"].(schema), "line")
 
+	// The CLI expands these. With variables, any field can be an expression, so only "muster module render" can check it.
+	for _, name := range []string{"when", "loop"} {
+		types["Resource"]["properties"].(schema)[name] = schema{}
+	}
+	hasVariables := schema{"anyOf": []schema{{"required": []string{"vars"}}, {"required": []string{"from"}}}}
+
 	ref := func(name string) schema { return schema{"$ref": "#/$defs/" + name} }
 	nested := func(kind api.ObjectKind, name string) schema {
 		return schema{"type": "object", "properties": schema{string(kind): ref(name)}, "required": []any{kind}, "additionalProperties": false}
 	}
 	roots := map[api.ObjectKind]schema{
-		api.ObjectModule:          ref("Module"),
+		api.ObjectModule:          {"if": hasVariables, "else": ref("Module")},
 		api.ObjectNode:            ref("NodeConfiguration"),
 		api.ObjectBootPolicy:      nested(api.ObjectBootPolicy, "BootPolicy"),
 		api.ObjectExpectedMachine: nested(api.ObjectExpectedMachine, "ExpectedRow"),
@@ -62,7 +68,7 @@ func editorSchemas(t *testing.T) map[string]schema {
 		hasKey := schema{"required": []any{kind}}
 		anyKind, byKind = append(anyKind, hasKey), append(byKind, schema{"if": hasKey, "then": schema{"$ref": name}})
 	}
-	files["document.json"] = schema{"type": "object", "anyOf": anyKind, "allOf": byKind}
+	files["document.json"] = schema{"type": "object", "anyOf": append(anyKind, hasVariables), "allOf": byKind}
 	for name, s := range files {
 		s["$schema"], s["title"] = "https://json-schema.org/draft/2020-12/schema", "muster "+strings.ReplaceAll(strings.TrimSuffix(name, ".json"), "-", " ")
 	}
