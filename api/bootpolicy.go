@@ -29,7 +29,7 @@ var (
 		ID: "get-boot-policy", Summary: "Get the boot policy",
 	}
 	OpSetBootPolicy = &Operation{
-		Route: "PUT /v1/boot-policy", Actions: []Action{ActPolicyChange},
+		Route: "PUT /v1/boot-policy", Actions: []Action{ActPolicyChange}, DryRun: true,
 		ID: "set-boot-policy", Summary: "Replace the boot policy; with seq, only if it has not changed since",
 	}
 	OpBootUsage = &Operation{

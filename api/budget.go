@@ -52,6 +52,8 @@ type Budget struct {
 	PatchSelector string `json:"patch_selector,omitempty"`
 	// PatchNoReboot keeps recurring patching from rebooting nodes; see Patch.NoReboot.
 	PatchNoReboot bool `json:"patch_no_reboot,omitempty"`
+	// PatchOrder lists selectors of the nodes that recurring patching takes first; see RebootRequest.Order.
+	PatchOrder []string `json:"patch_order,omitempty"`
 	// MaxFaulty is the most nodes that the planner keeps new placements away from because they have
 	// a critical hardware condition. Empty means 10%.
 	MaxFaulty module.Amount `json:"max_faulty,omitempty"`
@@ -93,6 +95,12 @@ func (b Budget) Validate() error {
 	if b.PatchNoReboot && b.PatchSelector == "" {
 		return Invalid("patch_no_reboot", "applies to recurring patching; select the nodes to patch in each window")
 	}
+	if len(b.PatchOrder) > 0 && b.PatchSelector == "" {
+		return Invalid("patch_order", "applies to recurring patching; select the nodes to patch in each window")
+	}
+	if err := module.ValidateOrder(b.PatchOrder); err != nil {
+		return Invalid("patch_order", "%v", err)
+	}
 	for _, w := range b.Windows {
 		if err := w.Validate(); err != nil {
 			return Invalid("windows", "%v", err)
@@ -110,6 +118,7 @@ type BudgetChange struct {
 	Windows       *MaintenanceWindows `json:"windows,omitempty"`
 	PatchSelector *string             `json:"patch_selector,omitempty"`
 	PatchNoReboot *bool               `json:"patch_no_reboot,omitempty"`
+	PatchOrder    *[]string           `json:"patch_order,omitempty"`
 	MaxFaulty     *module.Amount      `json:"max_faulty,omitempty"`
 	// Confirm must be set if the change starts recurring patching, that is, the automatic
 	// installation of security updates in each maintenance window.
@@ -133,11 +142,14 @@ func (c BudgetChange) Apply(b Budget) Budget {
 	if c.PatchSelector != nil {
 		b.PatchSelector = *c.PatchSelector
 		if b.PatchSelector == "" {
-			b.PatchNoReboot = false // the option is invalid without recurring patching
+			b.PatchNoReboot, b.PatchOrder = false, nil // the options are invalid without recurring patching
 		}
 	}
 	if c.PatchNoReboot != nil {
 		b.PatchNoReboot = *c.PatchNoReboot
+	}
+	if c.PatchOrder != nil {
+		b.PatchOrder = append([]string(nil), *c.PatchOrder...)
 	}
 	if c.Windows != nil {
 		b.Windows = append(MaintenanceWindows(nil), *c.Windows...)

@@ -19,7 +19,6 @@ const NodeLimitSeparator = ";"
 
 // ParseNodeLimit parses a limit, which cannot be empty. The error is a CodeInvalid problem.
 func ParseNodeLimit(text string) (limit NodeLimit, err error) {
-	properties := MachineSelectorKeys
 	for part := range strings.SplitSeq(text, NodeLimitSeparator) {
 		selector, err := ParseSelector(strings.TrimSpace(part))
 		if err != nil {
@@ -30,16 +29,16 @@ func ParseNodeLimit(text string) (limit NodeLimit, err error) {
 		}
 		for _, t := range selector {
 			switch {
-			case t.negated:
+			case t.Negated:
 				return nil, Invalid("selector", "cannot limit an operator by a negated term for %.70q, "+
-					"because every unlabeled node would match; name the values to allow", t.key)
-			case slices.Contains(properties.Texts, t.key), slices.Contains(properties.Names, t.key), properties.States[t.key] != nil:
+					"because every unlabeled node would match; name the values to allow", t.Key)
+			case MachineSelectorKeys.Has(t.Key):
 				return nil, Invalid("selector", "cannot limit an operator by the property %s; "+
-					"use a label that an admin sets, such as team=storage", t.key)
+					"use a label that an admin sets, such as team=storage", t.Key)
 			}
 			// The valid value "any" is added so that the key is checked even in a term without values.
-			for _, v := range append([]string{"any"}, t.values...) {
-				if ValidateLabel(t.key, v) != nil {
+			for _, v := range append([]string{"any"}, t.Values...) {
+				if ValidateLabel(t.Key, v) != nil {
 					return nil, Invalid("selector", "no label can match %.70q; write a selector such as team=storage", part)
 				}
 			}

@@ -38,6 +38,9 @@ type DryRunRequest struct {
 
 // A DryRunResult is what the requests of a DryRunRequest would do together.
 type DryRunResult struct {
+	// Changes is the diff of the modules, settings and declarations that the requests edit. Secrets are
+	// redacted. It is empty for an operator who is limited to some nodes.
+	Changes []ObjectChange `json:"changes,omitempty"`
 	// Impact is nil if the requests are of a kind that cannot disturb a workload.
 	Impact *ImpactPreview `json:"impact,omitempty"`
 	// Plan has the steps that the planner would take. It covers the whole fleet, so it is nil for

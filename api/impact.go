@@ -120,6 +120,9 @@ type Impact struct {
 	Module string `json:"module"`
 	// MatchesNoNode is set if no node has the labels that the module requires.
 	MatchesNoNode bool `json:"matches_no_node,omitempty"`
+	// EmptyGroups lists the selectors of the module's rollout.order that match none of its placements, so that a
+	// later group would go first.
+	EmptyGroups []string `json:"empty_groups,omitempty"`
 	// BlockingMinimum is the module's place.minimum, if that is so high that no placement could restart for
 	// the new version. Otherwise it is 0.
 	BlockingMinimum int `json:"blocking_minimum,omitempty"`
@@ -236,7 +239,8 @@ func (i Impact) IsHarmful() bool {
 	risksLastCopy := e.LastCopy || e.CopiesUnchecked
 	harmsData := givesUpData || risksLastCopy
 	strainsBudget := e.Interrupted > 0 || i.BlockingMinimum > 0
-	return removesWork || harmsData || strainsBudget
+	skipsGroup := len(i.EmptyGroups) > 0
+	return removesWork || harmsData || strainsBudget || skipsGroup
 }
 
 // String describes the impact in one sentence.
@@ -256,6 +260,10 @@ func (i Impact) String() string {
 	var phrases []string
 	if i.MatchesNoNode {
 		phrases = append(phrases, "match no node")
+	}
+	if len(i.EmptyGroups) > 0 {
+		phrases = append(phrases, "have no placement that matches "+strings.Join(i.EmptyGroups, " or ")+
+			" in its rollout.order, so that other nodes get its changes untried (correct the selector, or label a node)")
 	}
 	effect := cmp.Or(i.Effect, &Effect{})
 	if effect.Interrupted > 0 {

@@ -89,6 +89,8 @@ func (p Patch) Describe() string {
 // reboots the nodes that got any.
 type PatchRequest struct {
 	NodeIDs []string `json:"node_ids"`
+	// Order lists selectors of the nodes that go first. See RebootRequest.Order.
+	Order []string `json:"order,omitempty"`
 	Patch
 	// Image is the name of an image, or empty. If it is set, the nodes that run one of muster's
 	// images reboot into that image instead of installing updates, which also updates their

@@ -16,6 +16,9 @@ const MaxRebootDeadline = 24 * time.Hour
 // disruption budget.
 type RebootRequest struct {
 	NodeIDs []string `json:"node_ids"`
+	// Order lists selectors of the nodes that go first, each of which must match one of NodeIDs. A node belongs to
+	// the group of the first selector that it matches now. A group begins when the earlier ones are verified.
+	Order []string `json:"order,omitempty"`
 	// Image is the name of the image to boot. Nodes that already run it are not rebooted.
 	// If it is empty, each node boots its assigned image.
 	Image string `json:"image,omitempty"`
@@ -109,6 +112,8 @@ type RolloutNode struct {
 	Title  string     `json:"node"` // human-readable
 	Step   RebootStep `json:"step"`
 	StepAt time.Time  `json:"step_at,omitzero"`
+	// Group is the index in Rollout.Groups of the first selector that the node matched, or the length of that list.
+	Group int `json:"group,omitempty"`
 	// Reason is why the node failed, was skipped or is deferred, or what its agent waits for.
 	Reason string `json:"reason,omitempty"`
 	// Deferral is set while the rollout postpones a pending node. Reason then describes the

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api/resource"
@@ -124,6 +125,11 @@ type Rollout struct {
 	// Revokes is set if the inputs take access away. Such a rollout has no canary, does not halt, and
 	// cannot be paused or undone.
 	Revokes bool `json:"revokes,omitempty"`
+	// Groups lists the selectors of the groups of nodes that go first; see module.Rollout.Order. It must not be
+	// modified. Group is the index of the group whose turn it is, or len(Groups) for the remaining nodes. It only
+	// increases, so a verified group does not hold up the rollout again.
+	Groups []string `json:"groups,omitempty"`
+	Group  int      `json:"group,omitempty"`
 	// Image, DeadlineSeconds and Nodes describe a reboot rollout; see RebootRequest.
 	Image           ImageRef      `json:"image,omitzero"`
 	DeadlineSeconds int           `json:"deadline_seconds,omitempty"`
@@ -249,6 +255,18 @@ func (r Rollout) Ref() string {
 	return r.ID
 }
 
+// DescribeOrder returns Groups in words, as in "env=staging (now), then the rest". It is "" if r has no order.
+func (r Rollout) DescribeOrder() string {
+	if len(r.Groups) == 0 {
+		return ""
+	}
+	groups := append(slices.Clone(r.Groups), "the rest")
+	if !r.State.Ended() && r.Group < len(groups) {
+		groups[r.Group] += " (now)"
+	}
+	return strings.Join(groups, ", then ")
+}
+
 // CanBeUndone reports whether the rollout of a module has something to return to.
 func (r Rollout) CanBeUndone() bool {
 	if r.Kind == RolloutInputs {
@@ -313,6 +331,9 @@ type RolloutDetail struct {
 	// request has been archived.
 	StartedBy  Cause              `json:"started_by,omitzero"`
 	Placements []RolloutPlacement `json:"placements,omitempty"`
+	// Changes is the diff of a rollout to a module's placements: the fields of the module, and the labels and
+	// values of nodes that it uses. It never has the value of a secret.
+	Changes []ObjectChange `json:"changes,omitempty"`
 	// Versions holds the package versions that a patch rollout has chosen, so that nodes with the same
 	// package sources get the same versions. It is keyed by NodePatch.Sources and then by package name.
 	Versions map[string]map[string]string `json:"versions,omitempty"`

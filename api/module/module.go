@@ -10,7 +10,6 @@ package module
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -86,9 +85,9 @@ type Rule struct {
 	// ControlPlane marks replicas of musterd. They run only on the nodes that an admin has
 	// allowed to receive the master key.
 	ControlPlane bool `json:"control_plane,omitempty"`
-	// Where and WhereDisk are labels that the node and the disk must have.
-	Where     map[string]string `json:"where,omitempty"`
-	WhereDisk map[string]string `json:"where_disk,omitempty"`
+	// Where and WhereDisk select the nodes and the disks that may be used.
+	Where     Selector `json:"where,omitzero"`
+	WhereDisk Selector `json:"where_disk,omitzero"`
 }
 
 // Capacity is the resources that a placement requests or a node offers.
@@ -288,16 +287,6 @@ func (m *Module) Surges() bool {
 // machine, so that they can simply be recreated on another node.
 func (m *Module) Movable() bool { return m.Place.Replicas > 0 && !m.HoldsData() && m.Guest() == nil }
 
-// Selects reports whether labels contains every pair in want.
-func Selects(want, labels map[string]string) bool {
-	for k, v := range want {
-		if labels[k] != v {
-			return false
-		}
-	}
-	return true
-}
-
 // Find returns the module with the given name, or nil.
 func Find(all []Module, name string) *Module {
 	i := slices.IndexFunc(all, func(m Module) bool { return m.Name == name })
@@ -328,20 +317,11 @@ func (r Rule) String() string {
 	if r.Spread != "" {
 		words += " over " + r.Spread
 	}
-	if len(r.Where) > 0 {
-		words += " with " + formatLabels(r.Where)
+	if !r.Where.IsZero() {
+		words += " with " + r.Where.String()
 	}
-	if len(r.WhereDisk) > 0 {
-		words += " on disks with " + formatLabels(r.WhereDisk)
+	if !r.WhereDisk.IsZero() {
+		words += " on disks with " + r.WhereDisk.String()
 	}
 	return words
-}
-
-// formatLabels returns the labels sorted by key, as in "rack=a, role=web".
-func formatLabels(labels map[string]string) string {
-	var pairs []string
-	for _, key := range slices.Sorted(maps.Keys(labels)) {
-		pairs = append(pairs, key+"="+labels[key])
-	}
-	return strings.Join(pairs, ", ")
 }

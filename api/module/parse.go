@@ -203,8 +203,10 @@ func (m *Module) checkPlace(report reportFunc) {
 			report("place.pinned", "%q must be a node ID, listed once", id)
 		}
 	}
+	r.Where.check("place.where", report)
+	r.WhereDisk.check("place.where_disk", report)
 	usesDisk := r.EachDisk || m.Requests.DurableMiB != 0 || m.Requests.TransientMiB != 0
-	if r.WhereDisk != nil && !usesDisk {
+	if !r.WhereDisk.IsZero() && !usesDisk {
 		report("place.where_disk", "the module uses no disk")
 	}
 	if r.EachDisk && m.Requests.TransientMiB > 0 {

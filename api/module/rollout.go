@@ -2,15 +2,22 @@ package module
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
 	"time"
+
+	"muster.internal/api/selector"
 )
 
 // A Rollout sets the pace at which a change reaches a module's placements. Every field
 // is optional.
 type Rollout struct {
+	// Order lists selectors of nodes, such as "env=staging". A node belongs to the group of the first one that it
+	// matches, and the remaining nodes form the last group. A group gets a change only when all placements of the
+	// earlier groups have been verified with it, so the canary is in the first.
+	Order []string `json:"order,omitempty"`
 	// Canary is the number of placements that are changed first. They must stay healthy for
 	// MinHealthy before any other is changed. The default is 1.
 	Canary *int `json:"canary,omitempty"`
@@ -27,6 +34,32 @@ type Rollout struct {
 	// AutoRollback returns to the previous version when the rollout fails. The default
 	// is true, except for modules that hold data.
 	AutoRollback *bool `json:"auto_rollback,omitempty"`
+}
+
+// IsZero reports whether r sets nothing. An empty Order counts as none.
+func (r Rollout) IsZero() bool {
+	hasPace := r.Canary != nil || r.Batch != "" || len(r.Order) > 0
+	hasTimes := r.MinHealthy != "" || r.Deadline != ""
+	return !hasPace && !hasTimes && r.AutoRollback == nil
+}
+
+// MaxOrder is the maximum number of selectors in the order of a rollout.
+const MaxOrder = 16
+
+// ValidateOrder returns an error unless the selectors are a well-formed order of a rollout; see Rollout.Order.
+func ValidateOrder(order []string) error {
+	if len(order) > MaxOrder {
+		return fmt.Errorf("has more than %d selectors", MaxOrder)
+	}
+	for _, text := range order {
+		if text == "" {
+			return errors.New("has an empty selector; the nodes that match no selector go last without one")
+		}
+		if _, err := selector.Parse(text); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // DefaultDeadline is the default of Rollout.Deadline.
@@ -77,6 +110,9 @@ func (m *Module) WithRuleOf(o *Module) *Module {
 
 func (m *Module) checkRollout(report reportFunc) {
 	r := m.Rollout
+	if err := ValidateOrder(r.Order); err != nil {
+		report("rollout.order", "%v", err)
+	}
 	if r.CanarySize() < 0 {
 		report("rollout.canary", "must not be negative")
 	}

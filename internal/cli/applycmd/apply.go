@@ -166,7 +166,7 @@ func applyManifests(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, set *mani
 		return locateErrors(set, err)
 	}
 	if !a.Structured() {
-		printObjectChanges(a, a.Stdout, result.Changes)
+		a.PrintChanges(a.Stdout, result.Changes)
 	}
 
 	// Describe the change for the preview of its impact. Gated lists the impacts that the user must
@@ -272,67 +272,4 @@ func summarizeChanges(changes []api.ObjectChange, added, changed, removed string
 		count[c.Change]++
 	}
 	return fmt.Sprintf("%d %s, %d %s, %d %s", count[api.ObjectAdded], added, count[api.ObjectChanged], changed, count[api.ObjectRemoved], removed)
-}
-
-// maxAddedLines is how many lines a new object's field may have and still be printed. For a longer
-// field, such as a module's script, only the number of lines is printed.
-const maxAddedLines = 20
-
-// printObjectChanges prints the changes like a diff: one line for each added (+), removed (-) or
-// changed (~) object, followed by its changed fields.
-func printObjectChanges(a *cmdutil.App, w io.Writer, changes []api.ObjectChange) {
-	line := func(color cmdutil.Style, format string, args ...any) {
-		fmt.Fprintln(w, a.Colorize(color, fmt.Sprintf(format, args...)))
-	}
-	for _, c := range changes {
-		title := strings.TrimSpace(string(c.Kind) + " " + c.Name)
-		switch c.Change {
-		case api.ObjectAdded:
-			line(cmdutil.Green, "+ %s", title)
-		case api.ObjectRemoved:
-			line(cmdutil.Red, "- %s", title)
-		default:
-			line(cmdutil.Yellow, "~ %s", title)
-		}
-		for _, f := range c.Fields {
-			switch {
-			case strings.Contains(f.From+f.To, "\n"):
-				line(cmdutil.Yellow, "    ~ %s:", f.Field)
-				removed, added := changedLines(f.From, f.To)
-				if c.Change == api.ObjectAdded && len(added) > maxAddedLines {
-					added = []string{fmt.Sprintf("(%d lines; -o json shows them)", len(added))}
-				}
-				for _, text := range removed {
-					line(cmdutil.Red, "        - %s", text)
-				}
-				for _, text := range added {
-					line(cmdutil.Green, "        + %s", text)
-				}
-			case f.From == "":
-				line(cmdutil.Green, "    + %s: %s", f.Field, f.To)
-			case f.To == "":
-				line(cmdutil.Red, "    - %s: %s", f.Field, f.From)
-			default:
-				line(cmdutil.Yellow, "    ~ %s: %s → %s", f.Field, f.From, f.To)
-			}
-		}
-	}
-}
-
-// changedLines is a crude diff. It drops the leading and trailing lines that the two texts have in
-// common, and returns the remaining lines of each, without newlines and with tabs expanded.
-func changedLines(from, to string) (removed, added []string) {
-	removed, added = slices.Collect(strings.Lines(from)), slices.Collect(strings.Lines(to))
-	for len(removed) > 0 && len(added) > 0 && removed[0] == added[0] {
-		removed, added = removed[1:], added[1:]
-	}
-	for len(removed) > 0 && len(added) > 0 && removed[len(removed)-1] == added[len(added)-1] {
-		removed, added = removed[:len(removed)-1], added[:len(added)-1]
-	}
-	for _, lines := range [][]string{removed, added} {
-		for i := range lines {
-			lines[i] = strings.ReplaceAll(strings.TrimSuffix(lines[i], "\n"), "\t", "    ")
-		}
-	}
-	return removed, added
 }

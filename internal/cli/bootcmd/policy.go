@@ -17,6 +17,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/api/strictjson"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/domain/display"
 )
@@ -173,7 +174,8 @@ ntp_hosts. Values that would be altered by that evaluation are rejected.`,
   muster boot policy set --ssh-key ~/.ssh/id_ed25519.pub --rm-ssh-key ada@old-laptop
   muster boot policy set --node-config datacenter_name=east-1 --node-config ntp_hosts=10.77.0.1
   muster boot policy set --quirk name=plain-offer,mac=00:25:90,client=pxe,drop-option=60,drop-option=43
-  muster boot policy set --file policy.yaml`,
+  muster boot policy set --file policy.yaml --dry-run`,
+		Annotations: trait.Set(trait.Previewable),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			p, err := o.setPolicy(a, c, f)
 			if err != nil {
@@ -246,7 +248,10 @@ func (o *policyFlags) setPolicy(a *cmdutil.App, c *cobra.Command, f cmdutil.Flee
 		if p, err = readPolicy(a, o.file); err != nil {
 			return p, err
 		}
-		p, err = replacePolicy(c.Context(), f, p)
+		err = previewPolicy(a, c, f, p)
+		if err == nil {
+			p, err = replacePolicy(c.Context(), f, p)
+		}
 		if api.IsStale(err) {
 			err = cmdutil.WithHint(err, "to replace the policy whatever has changed, remove seq from the file")
 		}
@@ -266,9 +271,24 @@ func (o *policyFlags) setPolicy(a *cmdutil.App, c *cobra.Command, f cmdutil.Flee
 		if err := o.apply(c, p); err != nil {
 			return false, err
 		}
-		p.SSHKeys, err = o.editSSHKeys(p.SSHKeys, added)
-		return true, err
+		if p.SSHKeys, err = o.editSSHKeys(p.SSHKeys, added); err != nil {
+			return false, err
+		}
+		return true, previewPolicy(a, c, f, *p)
 	})
+}
+
+// previewPolicy does nothing without --dry-run. With it, it prints the diff from the stored policy to p, and returns
+// the error that ends the command.
+func previewPolicy(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, p api.BootPolicy) error {
+	if !a.Flags.DryRun {
+		return nil
+	}
+	if err := f.CheckUnderstood(c.Context(), api.OpBootPolicy, new(api.BootPolicy)); err != nil {
+		return err
+	}
+	request := func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetBootPolicy(ctx, p)) }
+	return a.ConfirmChange(c, cmdutil.Change{Action: "change the boot policy", Request: request, HasDiff: true})
 }
 
 // editSSHKeys returns a copy of the list keys, from which it removes the keys that --rm-ssh-key names,

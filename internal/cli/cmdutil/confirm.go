@@ -46,6 +46,8 @@ type Change struct {
 	// HasImpact makes --dry-run show how Request would affect workloads, even if the command lacks
 	// trait.Disruptive.
 	HasImpact bool
+	// HasDiff makes --dry-run show the diff of Request, which it otherwise does only together with the impact.
+	HasDiff bool
 	// DisturbsNothing skips the impact preview of a disruptive command, except in a dry run. A command
 	// sets it if this particular change cannot affect workloads.
 	DisturbsNothing bool
@@ -263,18 +265,26 @@ func (a *App) PrintDryRun(c *cobra.Command, change Change) error {
 		DryRun  bool               `json:"dry_run"`
 		Action  string             `json:"action"`
 		Warning string             `json:"warning,omitempty"`
+		Changes []api.ObjectChange `json:"changes,omitempty"`
 		Impact  *api.ImpactPreview `json:"impact,omitempty"`
 		Plan    *api.PlanPreview   `json:"plan,omitempty"`
 	}{DryRun: true, Action: change.Action, Warning: change.Warning}
 	if trait.Has(c, trait.Disruptive) || change.HasImpact {
 		p := a.PreviewChange(c.Context(), change)
-		result.Impact, result.Plan = &p.Impact, p.plan
+		result.Changes, result.Impact, result.Plan = p.changes, &p.Impact, p.plan
+	} else if change.HasDiff {
+		p := a.PreviewChange(c.Context(), change)
+		result.Changes = p.changes
+		if p.failed {
+			a.Warn(a.Stderr, "the control plane did not return the diff")
+		}
 	}
 	err := a.PrintResult(result, func(w io.Writer) {
 		fmt.Fprintf(w, "would %s\n", display.Clean(change.Action))
 		if change.Warning != "" {
 			a.Warn(w, "%s", change.Warning)
 		}
+		a.PrintChanges(w, result.Changes)
 		if change.Details != nil {
 			change.Details(w)
 		}

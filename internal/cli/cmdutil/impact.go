@@ -22,9 +22,10 @@ const previewTimeout = 15 * time.Second
 
 // A changePreview is the impact of a Change.
 type changePreview struct {
-	Impact api.ImpactPreview
-	plan   *api.PlanPreview // nil if the planner was not asked, or did not answer
-	failed bool             // the control plane did not return the impact
+	Impact  api.ImpactPreview
+	changes []api.ObjectChange
+	plan    *api.PlanPreview // nil if the planner was not asked, or did not answer
+	failed  bool             // the control plane did not return the impact
 }
 
 // recordRequests sets change.requests to the API requests that the change would send, without
@@ -66,7 +67,7 @@ func (a *App) PreviewChange(ctx context.Context, change Change) *changePreview {
 			defer cancel()
 		}
 		result, err := a.Client.DryRun(ctx, api.DryRunRequest{Requests: change.requests})
-		p.Impact, p.plan = OrZero(result.Impact), result.Plan
+		p.Impact, p.changes, p.plan = OrZero(result.Impact), result.Changes, result.Plan
 		if err != nil {
 			p.Impact.Unchecked = []string{previewFailure(err)}
 			p.failed = true

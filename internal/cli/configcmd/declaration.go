@@ -255,6 +255,11 @@ func printDeclarationDiff(a *cmdutil.App, w io.Writer, changes []explain.Declara
 			fmt.Fprintf(w, "  %s\n", cmp.Or(display.Clean(string(c.Ref)), "(declaration)"))
 		}
 		for _, f := range c.Fields {
+			if f.Is != "" && f.Want != "" && strings.Contains(f.Is+f.Want, "\n") {
+				fmt.Fprintf(w, "    %s:\n", display.Clean(f.Field))
+				a.PrintChangedLines(w, "      ", f.Is, f.Want)
+				continue
+			}
 			printDiffField(a, w, cmdutil.Red, "-", f.Field, f.Is)
 			printDiffField(a, w, cmdutil.Green, "+", f.Field, f.Want)
 		}

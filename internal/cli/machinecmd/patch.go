@@ -19,6 +19,7 @@ import (
 func machinePatch(a *cmdutil.App) *cobra.Command {
 	var selector string
 	var deadline cmdutil.DurationFlag
+	var order []string
 	var req api.PatchRequest
 	c := &cobra.Command{
 		Use:   "patch [MACHINE...]",
@@ -42,6 +43,7 @@ its kernel comes from the image. With --image, such nodes reboot into that image
 To patch in every maintenance window, see "muster maintenance set".`,
 		Example: `  muster machine patch --selector state=in_service --dry-run
   muster machine patch --selector state=in_service --image debian-13-2 --wait
+  muster machine patch --selector state=in_service --order env=staging --wait
   muster machine patch 8CX2P53 --package openssl --wait`,
 		Annotations: trait.Set(trait.Async | trait.Disruptive),
 		Args: func(_ *cobra.Command, args []string) error {
@@ -66,12 +68,13 @@ To patch in every maintenance window, see "muster maintenance set".`,
 				return err
 			}
 			ids, subject := describeNodes(nodes)
-			req.NodeIDs, req.DeadlineSeconds = ids, int(deadline)
+			req.NodeIDs, req.Order, req.DeadlineSeconds = ids, order, int(deadline)
 			return startPatch(a, c, f, subject, req)
 		}),
 	}
 	f := c.Flags()
 	cmdutil.SelectorVar(c, &selector, "instead of MACHINE: select")
+	f.StringArrayVar(&order, "order", nil, orderUsage)
 	f.BoolVar(&req.All, "all-updates", false, "install all updates, not only security updates")
 	f.StringSliceVar(&req.Packages, "package", nil, "update only this package or source package (repeatable)")
 	f.BoolVar(&req.NoReboot, "no-reboot", false, "do not reboot; services may keep running the old code")
@@ -91,6 +94,7 @@ func startPatch(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject strin
 	if req.NoReboot {
 		action += ", without a reboot"
 	}
+	action += describeOrder(req.Order)
 	// GivesUp makes the confirmation ask the user to accept any workloads that would not come back after
 	// a reboot. The accepted workloads are passed on in req.GiveUp.
 	change := cmdutil.Change{Action: action, GivesUp: true}

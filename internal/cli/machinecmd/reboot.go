@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -21,6 +22,7 @@ func machineReboot(a *cmdutil.App) *cobra.Command {
 	var selector, image string
 	var deadline cmdutil.DurationFlag
 	var now bool
+	var order []string
 	c := &cobra.Command{
 		Use:   "reboot [MACHINE...]",
 		Short: "Reboot nodes or upgrade their image, within the disruption budget",
@@ -48,6 +50,8 @@ first. A disconnected agent reboots if it reconnects within 20 minutes.`,
 			switch {
 			case (selector == "") == (len(args) == 0):
 				return cmdutil.Usagef("specify either machines or --selector")
+			case now && len(order) > 0:
+				return cmdutil.Usagef("--now reboots all the nodes at once, so it cannot be used with --order")
 			case now && (image != "" || deadline != 0):
 				return cmdutil.Usagef("--now does not verify the nodes, so it cannot be used with --image or --deadline")
 			}
@@ -67,7 +71,7 @@ first. A disconnected agent reboots if it reconnects within 20 minutes.`,
 			if now {
 				return forceReboot(a, c, f, nodes, subject, api.ForceRebootRequest{NodeIDs: ids})
 			}
-			return startReboot(a, c, f, subject, api.RebootRequest{NodeIDs: ids, Image: image, DeadlineSeconds: int(deadline)})
+			return startReboot(a, c, f, subject, api.RebootRequest{NodeIDs: ids, Order: order, Image: image, DeadlineSeconds: int(deadline)})
 		}),
 	}
 	f := c.Flags()
@@ -75,8 +79,19 @@ first. A disconnected agent reboots if it reconnects within 20 minutes.`,
 	f.StringVar(&image, "image", "", "name or digest of the image to boot (default: each node's assigned image)")
 	cmdutil.DurationVar(f, &deadline, "deadline", time.Second, 24*time.Hour,
 		"how long a node may take to return, and then to become healthy (default: 20m)")
+	f.StringArrayVar(&order, "order", nil, orderUsage)
 	f.BoolVar(&now, "now", false, "emergency override: reboot at once, ignoring the disruption budget")
 	return c
+}
+
+const orderUsage = "`selector` of the nodes that must be verified before the others begin; repeat it for the next group"
+
+// describeOrder returns the words that a rollout's order adds to its action, or "".
+func describeOrder(order []string) string {
+	if len(order) == 0 {
+		return ""
+	}
+	return ", first on " + strings.Join(order, ", then on ")
 }
 
 // describeNodes returns the IDs of nodes, and a phrase for messages, such as "node web1" or "3 nodes".
@@ -146,6 +161,7 @@ func startReboot(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject stri
 	if req.Image != "" {
 		action += " into image " + req.Image
 	}
+	action += describeOrder(req.Order)
 	change := cmdutil.Change{Action: action, GivesUp: true}
 	r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Rollout, error) {
 		req.GiveUp, req.Remove = change.Agreed.GiveUp, change.Agreed.Remove // what the user has agreed to lose

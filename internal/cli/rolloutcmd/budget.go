@@ -139,7 +139,7 @@ For maintenance windows and recurring patches, see "muster maintenance set".`,
 		},
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			send := func(ctx context.Context) (api.Budget, error) { return f.SetBudget(ctx, change) }
-			b, err := cmdutil.Perform(a, c, &cmdutil.Change{Action: "change the disruption budget"}, send)
+			b, err := cmdutil.Perform(a, c, &cmdutil.Change{Action: "change the disruption budget", HasDiff: true}, send)
 			if err != nil {
 				return err
 			}

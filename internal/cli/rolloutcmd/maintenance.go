@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -42,6 +43,9 @@ func maintenanceFields(b api.Budget) []any {
 	if b.PatchSelector != "" || b.PatchNoReboot {
 		fields = append(fields, "patch reboots", cmdutil.YesNo(!b.PatchNoReboot))
 	}
+	if len(b.PatchOrder) > 0 {
+		fields = append(fields, "patch order", strings.Join(b.PatchOrder, ", then ")+", then the rest")
+	}
 	return fields
 }
 
@@ -57,7 +61,7 @@ func printMaintenance(a *cmdutil.App, w io.Writer, s api.BudgetStatus) {
 }
 
 func maintenanceSet(a *cmdutil.App) *cobra.Command {
-	var windows []string
+	var windows, order []string
 	var patch string
 	var noReboot bool
 	var change api.BudgetChange
@@ -73,7 +77,7 @@ drains and modules' rollouts do not wait. The windows that you name replace all 
 With --patch, each window installs the security updates of the selected nodes, and reboots
 them unless --no-reboot is set. A change that starts this shows its impact, and asks.`,
 		Example: `  muster maintenance set --window "sat,sun 02:00 4h Europe/Berlin"
-  muster maintenance set --patch state=in_service
+  muster maintenance set --patch state=in_service --order env=staging
   muster maintenance set --window "" --patch ""   # any time, and only by hand`,
 		Annotations: trait.Set(trait.Disruptive | trait.Prompting),
 		PreRunE: func(c *cobra.Command, _ []string) error {
@@ -90,8 +94,12 @@ them unless --no-reboot is set. A change that starts this shows its impact, and 
 			if c.Flags().Changed("no-reboot") {
 				change.PatchNoReboot = &noReboot
 			}
+			if c.Flags().Changed("order") {
+				order = slices.DeleteFunc(order, func(selector string) bool { return selector == "" })
+				change.PatchOrder = &order
+			}
 			if change == (api.BudgetChange{}) {
-				return cmdutil.Usagef("nothing to change: use --window, --patch or --no-reboot")
+				return cmdutil.Usagef("nothing to change: use --window, --patch, --order or --no-reboot")
 			}
 			return nil
 		},
@@ -109,7 +117,8 @@ them unless --no-reboot is set. A change that starts this shows its impact, and 
 	c.Flags().StringArrayVar(&windows, "window", nil, `maintenance window, as "DAYS START LENGTH ZONE"; repeat it for several; "" clears them`)
 	c.Flags().StringVar(&patch, "patch", "", `selector of the nodes that get security updates in each window; "" clears it`)
 	c.Flags().BoolVar(&noReboot, "no-reboot", false, "do not reboot the nodes that --patch updates; --no-reboot=false reboots them again")
-	cmdutil.AllowEmpty(c, "window", "patch")
+	c.Flags().StringArrayVar(&order, "order", nil, "`selector` of the nodes that --patch updates first; repeat it for the next group; \"\" clears them")
+	cmdutil.AllowEmpty(c, "window", "patch", "order")
 	return c
 }
 
@@ -125,7 +134,7 @@ func confirmPatching(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, change *
 		if err != nil {
 			return err
 		}
-		return a.ConfirmChange(c, cmdutil.Change{Action: "change the maintenance schedule", Harmless: true})
+		return a.ConfirmChange(c, cmdutil.Change{Action: "change the maintenance schedule", Harmless: true, DisturbsNothing: true, Request: request})
 	}
 	patching := cmdutil.Change{Action: patch.Action(), Warning: api.RecurringPatchWarning, Request: request}
 	if err := a.ConfirmChange(c, patching); err != nil {

@@ -35,7 +35,7 @@ ROLLOUT is a rollout's ID, a prefix of it, the short ID that "muster rollout ls"
 a module's name. The name selects the unfinished rollout of the module's version, or else
 its rollout that is halted or paused, one that is unfinished, or the latest.`,
 		find.FirstArgument(a, find.Module, rolloutLs(a)), rolloutPlan(a), budgetCmd(a),
-		named(rolloutStatus(a)), named(rolloutPause(a)), named(rolloutResume(a)), named(rolloutUndo(a)))
+		named(rolloutStatus(a)), named(rolloutDiff(a)), named(rolloutPause(a)), named(rolloutResume(a)), named(rolloutUndo(a)))
 	return a.Complete(c, completeRollouts, "ROLLOUT")
 }
 
@@ -186,7 +186,7 @@ func printRolloutDetail(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdu
 		override = "ignores the maintenance windows"
 	}
 	a.PrintFields(w, "rollout", d.ID, "module", d.Module, "change", explain.RolloutChange(d.Rollout), "rolls back", undoes,
-		"state", display.Rollout(d.Rollout), "reason", d.Reason, "override", override,
+		"state", display.Rollout(d.Rollout), "reason", d.Reason, "override", override, "order", d.DescribeOrder(),
 		"progress", display.RolloutProgress(d.Rollout), "deferred", display.RolloutDeferred(d.Rollout),
 		"started", audit.Attribute(a.RelativeTime(&d.StartedAt), d.StartedBy), "last change", d.ProgressAt)
 	printRolloutPlacements(a, w, d.Placements)
@@ -272,8 +272,8 @@ patch has named, on that node only. The reason of the halt has the code.
 --ignore-windows lets a rollout of reboots or patches go on outside the maintenance
 windows, within the rest of the budget. It needs --reason.
 
---force is for emergencies. The rollout then ignores the disruption budget, its batch
-size and failures, so it can take the whole module down. It needs --reason, shows its
+--force is for emergencies. The rollout then ignores the disruption budget, its order, its
+batch size and failures, so it can take the whole module down. It needs --reason, shows its
 impact and asks first. To end either override, pause the rollout and resume it.`,
 		Example: `  muster rollout resume web --wait
   muster rollout resume web --force --reason "every replica is already down"`,
@@ -322,7 +322,7 @@ impact and asks first. To end either override, pause the rollout and resume it.`
 			return a.PrintResultAndWait(c.Context(), &r, WaitForRollout(a, f, &r), func(w io.Writer) { printRolloutResult(a, w, r) })
 		}),
 	}
-	c.Flags().BoolVar(&req.Force, "force", false, "ignore the disruption budget, the batch size and failures")
+	c.Flags().BoolVar(&req.Force, "force", false, "ignore the disruption budget, the order, the batch size and failures")
 	c.Flags().StringSliceVar(&req.AcceptDifferences, "confirm", nil, "accept what the halt named with this `code` (repeatable)")
 	c.Flags().BoolVar(&req.IgnoreWindows, "ignore-windows", false, "do not wait for a maintenance window")
 	c.Flags().StringVar(&req.Reason, "reason", "", optionalReasonUsage+" (required with an override)")

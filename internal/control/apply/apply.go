@@ -1,10 +1,8 @@
 package apply
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
@@ -301,7 +299,7 @@ func compareObjects(before, after map[objectKey]object) []api.ObjectChange {
 			c.Change = api.ObjectAdded
 			fallthrough
 		default:
-			c.Fields = fielddiff.Compare(comparableForm(old), comparableForm(next))
+			c.Fields = fielddiff.Compare(old, next)
 			if len(c.Fields) == 0 {
 				continue
 			}
@@ -309,37 +307,4 @@ func compareObjects(before, after map[objectKey]object) []api.ObjectChange {
 		changes = append(changes, c)
 	}
 	return changes
-}
-
-// comparableForm prepares an object for a comparison of its fields. It keys a module's resources
-// by their Ref (kind and name) instead of by position, so that inserting a resource does not appear
-// to change all later resources. It returns other objects unchanged.
-func comparableForm(v any) any {
-	m, ok := v.(module.Module)
-	if !ok {
-		return v
-	}
-	fields := jsonFields(m)
-	delete(fields, "module") // the api.ObjectChange already names the module
-	delete(fields, "resources")
-	for _, r := range m.Resources {
-		// In JSON, a resource's settings are nested under a key such as "file" that names its kind. The
-		// Ref already names the kind, so move the settings up one level.
-		kind := string(r.Kind())
-		settings := jsonFields(r)
-		maps.Copy(settings, jsonFields(settings[kind]))
-		delete(settings, kind)
-		fields[fmt.Sprintf("resources[%s]", r.Ref())] = settings
-	}
-	return fields
-}
-
-// jsonFields returns the fields of v's JSON encoding. It ignores errors, because v was itself
-// decoded from a JSON object.
-func jsonFields(v any) (fields map[string]any) {
-	text, _ := json.Marshal(v)
-	in := json.NewDecoder(bytes.NewReader(text))
-	in.UseNumber()
-	_ = in.Decode(&fields)
-	return fields
 }

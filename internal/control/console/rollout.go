@@ -192,6 +192,7 @@ func rolloutSummary(d api.RolloutDetail, recent []api.Rollout) columns {
 	about := slices.Concat(
 		properties{
 			{"Progress", rolloutProgress(o)},
+			{"Order", text(o.DescribeOrder())},
 			{"Deferred", text(display.RolloutDeferred(o))},
 			{"Module", moduleLink(o.Module)},
 			{"Image", imageNameLink(o.Image.Name)},

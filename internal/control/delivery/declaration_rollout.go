@@ -67,6 +67,7 @@ func undoOwnChange(t *store.Tx, m *store.Machine, own store.OwnDeclarationRow) e
 	if err := checkOwn(t, m, own, d); err != nil {
 		return err
 	}
+	t.ShowChange(store.DiffDeclaration, m.Node.Name(), store.DeclarationForDiff(newest, t.Caller), store.DeclarationForDiff(d, t.Caller))
 	return planning.GuardValues(t, own, d.Values, nil, func() error { return t.PutOwnDeclaration(own, d) })
 }
 

@@ -14,7 +14,7 @@ import (
 
 func (op Operations) RebootNodes(ctx context.Context, r api.RebootRequest) (api.Rollout, error) {
 	// Let a dry run preview the effect of the reboots on workloads.
-	core.Assume(ctx, planner.WhatIf{Event: planner.WhatIfReboot, Nodes: r.NodeIDs, Image: r.Image})
+	core.Assume(ctx, planner.WhatIf{Event: planner.WhatIfReboot, Nodes: r.NodeIDs, Order: r.Order, Image: r.Image})
 	if err := op.checkRebootImages(ctx, r.NodeIDs, r.Image); err != nil {
 		return api.Rollout{}, err
 	}
@@ -23,7 +23,7 @@ func (op Operations) RebootNodes(ctx context.Context, r api.RebootRequest) (api.
 
 func (op Operations) PatchNodes(ctx context.Context, r api.PatchRequest) (api.Rollout, error) {
 	// Let a dry run preview the effect of the patch on workloads.
-	core.Assume(ctx, planner.WhatIf{Event: planner.WhatIfReboot, Nodes: r.NodeIDs, Image: r.Image, Patch: &r.Patch})
+	core.Assume(ctx, planner.WhatIf{Event: planner.WhatIfReboot, Nodes: r.NodeIDs, Order: r.Order, Image: r.Image, Patch: &r.Patch})
 	if err := op.checkRebootImages(ctx, r.NodeIDs, r.Image); err != nil {
 		return api.Rollout{}, err
 	}

@@ -23,8 +23,8 @@ func bindAddModule(a *API, o *api.Operation) {
 }
 
 // patchModuleSchema adds to a module's schema the alternative forms that its JSON decoder accepts.
-// Each value under "needs" may be a scalar or a list, "rollout.batch" may be a number, and
-// "use-domains" may be a boolean. Without this, huma would reject those forms, because it validates
+// Each value under "needs" may be a scalar or a list, "rollout.batch" may be a number, a selector
+// is a text or a map, and "use-domains" may be a boolean. Without this, huma would reject those forms, because it validates
 // requests against the schema.
 func patchModuleSchema(all huma.Registry) {
 	s := all.SchemaFromRef(all.Schema(reflect.TypeFor[module.Module](), true, "").Ref)
@@ -37,6 +37,12 @@ func patchModuleSchema(all huma.Registry) {
 	rollout := all.SchemaFromRef(s.Properties["rollout"].Ref)
 	rollout.Properties["batch"] = &huma.Schema{OneOf: []*huma.Schema{{Type: huma.TypeString}, {Type: huma.TypeInteger}}}
 	rollout.PrecomputeMessages()
+	selector := all.SchemaFromRef(all.Schema(reflect.TypeFor[module.Selector](), true, "").Ref)
+	*selector = huma.Schema{OneOf: []*huma.Schema{
+		{Type: huma.TypeString},
+		{Type: huma.TypeObject, AdditionalProperties: &huma.Schema{Type: huma.TypeString}},
+	}}
+	selector.PrecomputeMessages()
 	dhcp := all.SchemaFromRef(all.Schema(reflect.TypeFor[resource.DHCPOverrides](), true, "").Ref)
 	dhcp.Properties["use-domains"] = &huma.Schema{OneOf: []*huma.Schema{
 		{Type: huma.TypeString},

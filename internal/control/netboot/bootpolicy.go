@@ -50,6 +50,8 @@ func (op Operations) SetBootPolicy(ctx context.Context, p api.BootPolicy) (api.B
 		if set, err = resolvePolicyImages(t, p); err != nil {
 			return err
 		}
+		current.Seq, current.AdoptDisks = 0, cmp.Or(current.AdoptDisks, api.AdoptExplicit) // as in set, so that they are no difference
+		t.ShowChange(api.ObjectBootPolicy, "", current, set)
 		return savePolicy(t, &set)
 	})
 	return set, err

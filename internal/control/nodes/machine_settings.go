@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
 	"strings"
 
@@ -41,7 +42,7 @@ func (op Operations) ChangeMachines(ctx context.Context, c api.MachineChange) (a
 		}
 	}
 	err = op.Write(ctx, "changing the settings of machines", op.Now(), op.by, func(t *store.Tx) error {
-		targets := make([]settingsTarget, len(c.IDs))
+		targets, before := make([]settingsTarget, len(c.IDs)), make([]api.MachineSettings, len(c.IDs))
 		for i, id := range c.IDs {
 			if targets[i], err = findSettingsTarget(t, id); err != nil {
 				return err
@@ -49,21 +50,29 @@ func (op Operations) ChangeMachines(ctx context.Context, c api.MachineChange) (a
 			if err := targets[i].checkHas(c); err != nil {
 				return err
 			}
+			if api.IsDryRun(ctx) {
+				if before[i], err = targets[i].settings(t); err != nil {
+					return err
+				}
+			}
 			if err := targets[i].change(t, c, passwordHash); err != nil {
 				return err
 			}
 		}
 		assumeSettings(ctx, targets, c)
-		if err := changeVariables(t, targets, c); err != nil {
-			return err
+		// A change that only lacks its confirmation has been made in this transaction, and still has a diff.
+		refusal := changeVariables(t, targets, c)
+		if refusal != nil && api.ImpactsOf(refusal) == nil {
+			return refusal
 		}
 		all = make([]api.MachineSettings, len(targets))
 		for i := range targets {
 			if all[i], err = targets[i].settings(t); err != nil {
 				return err
 			}
+			t.ShowChange(store.DiffMachine, cmp.Or(before[i].Hostname, before[i].Serial, c.IDs[i]), before[i], all[i])
 		}
-		return nil
+		return refusal
 	})
 	return all, err
 }

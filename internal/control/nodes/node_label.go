@@ -49,6 +49,7 @@ func labelDisk(t *store.Tx, d *api.NodeDisk, c api.LabelChange) error {
 	if !changed {
 		return nil
 	}
+	t.ShowChange(store.DiffDisk, d.Disk.Name()+" ("+api.ShortID(d.ID)+")", map[string]any{"labels": d.Labels}, map[string]any{"labels": next})
 	d.Labels = next
 	return t.SetAuditedField(store.ActionLabel, "disk/"+d.ID, store.LabelDetail(c), setDiskLabelsQuery, d.ID, next)
 }

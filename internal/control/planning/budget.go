@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"reflect"
+	"slices"
 	"time"
 	_ "time/tzdata" // musterd may run where the system has no time zones
 
@@ -62,11 +63,18 @@ func (op Operations) SetBudget(ctx context.Context, c api.BudgetChange) (b api.B
 				return api.Invalid("windows", "%.70q is not a time zone; use an IANA name, such as Europe/Berlin or UTC", w.TimeZone)
 			}
 		}
+		t.ShowChange(store.DiffBudget, "", budgetForDiff(prev), budgetForDiff(b))
+		if b.PatchSelector != prev.PatchSelector || !slices.Equal(b.PatchOrder, prev.PatchOrder) {
+			if err := checkPatchOrder(t, b); err != nil {
+				return err
+			}
+		}
 		dueFrom, err := op.reschedulePatch(t, b, c.Confirm)
 		if patch := api.RecurringPatchOf(err); patch != nil {
 			// The error says that the new budget would start recurring package updates, which the caller
 			// has not confirmed. Record those updates, so that a dry run can show their impact.
 			turns := recurringTurns(patch)
+			turns.Order = b.PatchOrder
 			turns.Window = new(windowStatus(b.Windows, t.Now))
 			core.Assume(ctx, turns)
 		}
@@ -84,6 +92,14 @@ func (op Operations) SetBudget(ctx context.Context, c api.BudgetChange) (b api.B
 		return err
 	})
 	return b, err
+}
+
+// budgetForDiff returns b with its maintenance windows as one text, in the form in which an operator writes them.
+func budgetForDiff(b api.Budget) any {
+	return struct {
+		api.Budget
+		Windows string `json:"windows,omitempty"`
+	}{b, b.Windows.String()}
 }
 
 // Budget returns the disruption budget with its current use. If the recurring package update was missed

@@ -31,7 +31,8 @@ type rehearsal struct {
 	changes  []planner.WhatIf
 	nodes    int               // total number of nodes and machines in the changes that have an Event, such as a drain
 	gated    api.ImpactPreview // the impacts on modules that the operator would have to confirm
-	refusals []error           // the errors of the requests that would be refused
+	diff     []api.ObjectChange
+	refusals []error // the errors of the requests that would be refused
 }
 
 // DryRun runs each request without committing it, and returns the combined impact of all of them. Each
@@ -66,6 +67,10 @@ func (op Operations) DryRun(ctx context.Context, request api.DryRunRequest) (res
 	if len(r.refusals) == len(request.Requests) {
 		return result, r.refusals[0]
 	}
+	if limited {
+		r.diff = nil
+	}
+	result.Changes = r.diff
 	if len(r.changes) == 0 && len(r.gated.Modules) == 0 {
 		return result, nil
 	}
@@ -81,6 +86,7 @@ func (op Operations) DryRun(ctx context.Context, request api.DryRunRequest) (res
 	if result, err = op.findImpact(ctx, w); err != nil {
 		return result, err
 	}
+	result.Changes = r.diff
 	if limited {
 		result.Plan = nil
 	}
@@ -104,6 +110,17 @@ func (r *rehearsal) add(ctx context.Context, run func(context.Context) error) er
 			nodes += len(w.Nodes) + len(w.Machines)
 		}
 	})
+	var diff []api.ObjectChange
+	indexes := map[[2]string]int{} // by kind and name, because a transaction may run twice
+	ctx = store.WithDiff(ctx, func(c api.ObjectChange) {
+		key := [2]string{string(c.Kind), c.Name}
+		if i, isKnown := indexes[key]; isKnown {
+			diff[i] = c
+			return
+		}
+		indexes[key] = len(diff)
+		diff = append(diff, c)
+	})
 	err := run(db.SkipDryRunsIf(ctx, func() bool { return nodes > 0 && r.nodes+nodes > maxCheckedNodes }))
 	impacts := api.ImpactsOf(err)
 	lacksConfirmation := len(impacts) > 0 || api.RecurringPatchOf(err) != nil
@@ -111,6 +128,7 @@ func (r *rehearsal) add(ctx context.Context, run func(context.Context) error) er
 		return err
 	}
 	r.changes = append(r.changes, changes...)
+	r.diff = append(r.diff, diff...)
 	r.nodes += nodes
 	r.gated.Include(impacts)
 	return nil
@@ -135,6 +153,14 @@ func (s *Service) findImpact(ctx context.Context, w planner.WhatIf) (api.DryRunR
 	upToDate, err := s.leaveOutUpToDate(ctx, &w)
 	if err != nil {
 		return api.DryRunResult{}, err
+	}
+	if len(w.Order) > 0 {
+		w.Groups, err = db.Load(ctx, s.Read, "finding the groups of nodes", func(r *db.ReadTx) (map[string]int, error) {
+			return findGroups(r, w.Order, w.Nodes)
+		})
+		if err != nil {
+			return api.DryRunResult{}, err
+		}
 	}
 	result := api.DryRunResult{Impact: new(api.ImpactPreview)}
 	if !w.IsZero() {
@@ -261,6 +287,13 @@ func assumeVersion(ctx context.Context, v api.ModuleVersion) {
 func assumeUndo(ctx context.Context, t *store.Tx, r api.Rollout) error {
 	if !api.IsDryRun(ctx) || r.Kind == api.RolloutOwn {
 		return nil
+	}
+	_, target, err := t.Store.FindTargetBlueprint(t)
+	if err != nil {
+		return err
+	}
+	for _, c := range slices.Concat(inputChanges(target, r, t.Caller), imageChanges(r)) {
+		t.ShowReverted(c)
 	}
 	if r.Kind == api.RolloutInputs {
 		core.Assume(ctx, planner.WhatIf{Undo: r.ID})

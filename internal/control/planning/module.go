@@ -3,13 +3,14 @@ package planning
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
-	"maps"
 	"slices"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
+	"muster.internal/api/selector"
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
@@ -67,7 +68,9 @@ func (op Operations) AddModule(ctx context.Context, n api.AddModuleRequest) (v a
 			return err
 		}
 		if n.StoreOnly {
-			return nil
+			current, err := findDesiredModule(t, v.Name)
+			t.ShowChange(api.ObjectModule, v.Name, moduleForDiff(current, t.Caller), moduleForDiff(*v.Document, t.Caller))
+			return err
 		}
 		if err := checkNotRolledBack(t, v, wasRemoved); err != nil {
 			return err
@@ -162,6 +165,16 @@ func deploymentNotes(t *store.Tx, m *module.Module, wasRemoved bool) (notes []st
 		}
 		notes = append(notes, planner.DescribeReturn(target, m.Name))
 	}
+	// A mistyped label in a negated term selects every node. It is no error, because the label may be set later.
+	isNegated := func(term selector.Term) bool { return term.Negated }
+	if where := m.Place.Where; slices.ContainsFunc(where.Terms(), isNegated) {
+		_, err := store.SelectNodes(t, where.String())
+		if doubt, isProblem := errors.AsType[*api.Problem](err); isProblem && len(doubt.Errors) > 0 {
+			notes = append(notes, "check place.where of module "+m.Name+": "+doubt.Errors[0].Message)
+		} else if err != nil {
+			return nil, err
+		}
+	}
 	for _, name := range m.After {
 		all, err := store.FindModules(t, modulesByNameQuery, name)
 		if err != nil {
@@ -251,11 +264,23 @@ func checkSelectors(m module.Module) (errs []resource.FieldError) {
 			errs = append(errs, resource.FieldError{Field: field, Message: err.(*api.Problem).Errors[0].Message})
 		}
 	}
-	for _, key := range slices.Sorted(maps.Keys(m.Place.Where)) {
-		check("place.where", key, m.Place.Where[key])
+	checkTerms := func(field string, s module.Selector) {
+		for _, term := range s.Terms() {
+			if s.IsText() && api.DiskSelectorKeys.Has(term.Key) {
+				continue // it may be a property, whose values are not those of labels
+			}
+			if term.Values == nil {
+				check(field, term.Key, "any")
+			}
+			for _, value := range term.Values {
+				check(field, term.Key, value)
+			}
+		}
 	}
-	for _, key := range slices.Sorted(maps.Keys(m.Place.WhereDisk)) {
-		check("place.where_disk", key, m.Place.WhereDisk[key])
+	checkTerms("place.where", m.Place.Where)
+	checkTerms("place.where_disk", m.Place.WhereDisk)
+	for _, text := range m.Rollout.Order {
+		checkTerms("rollout.order", module.NewSelector(text))
 	}
 	if m.Place.Spread != "" {
 		check("place.spread", m.Place.Spread, "any") // spread names only a key, so any valid value will do
@@ -290,6 +315,7 @@ func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
 	if current.Equal(v.Document) {
 		return nil
 	}
+	t.ShowChange(api.ObjectModule, v.Name, moduleForDiff(current, t.Caller), moduleForDiff(*v.Document, t.Caller))
 	if err := generateSecrets(t, v.Document.GenerateSecrets); err != nil {
 		return err
 	}
@@ -404,6 +430,11 @@ func moduleNotFound(name string) error {
 func (op Operations) RemoveModule(ctx context.Context, name string, confirm ...string) error {
 	core.Assume(ctx, planner.WhatIf{RemoveModules: []string{name}}) // lets a dry run preview the impact
 	return op.Write(ctx, "removing a module", op.Now(), op.by, func(t *store.Tx) error {
+		current, err := findDesiredModule(t, name)
+		if err != nil {
+			return err
+		}
+		t.ShowChange(api.ObjectModule, name, moduleForDiff(current, t.Caller), nil)
 		return GuardChange(t, confirm, func() error { return removeModule(t, name) })
 	})
 }

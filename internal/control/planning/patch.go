@@ -29,7 +29,9 @@ func (s *Service) StartPatch(ctx context.Context, now time.Time, by api.Caller, 
 	if err := req.Validate(); err != nil {
 		return api.Rollout{}, err
 	}
-	reboot := api.RebootRequest{NodeIDs: req.NodeIDs, Image: req.Image, DeadlineSeconds: req.DeadlineSeconds, GiveUp: req.GiveUp, Remove: req.Remove}
+	reboot := api.RebootRequest{
+		NodeIDs: req.NodeIDs, Order: req.Order, Image: req.Image, DeadlineSeconds: req.DeadlineSeconds, GiveUp: req.GiveUp, Remove: req.Remove,
+	}
 	return s.startNodeRollout(ctx, now, by, reboot, &req.Patch)
 }
 

@@ -112,7 +112,7 @@ func (s *Service) startDuePatch(t *store.Tx, b *api.Blueprint) error {
 	if obstacle != "" {
 		return p.recordObstacle(t, obstacle)
 	}
-	_, err = s.addNodeRollout(t, b, api.RebootRequest{NodeIDs: free}, &api.Patch{NoReboot: p.PatchNoReboot})
+	_, err = s.addNodeRollout(t, b, api.RebootRequest{NodeIDs: free, Order: p.PatchOrder}, &api.Patch{NoReboot: p.PatchNoReboot})
 	if refusal, isProblem := errors.AsType[*api.Problem](err); isProblem && refusal.Code == api.CodeConflict {
 		return p.recordObstacle(t, refusal.Detail)
 	}

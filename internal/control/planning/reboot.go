@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/store"
@@ -115,6 +116,9 @@ func (s *Service) startNodeRollout(
 	if req.DeadlineSeconds < 0 || req.DeadlineSeconds > int(api.MaxRebootDeadline/time.Second) {
 		return r, api.Invalid("deadline_seconds", "must be between 1 second and %v", api.MaxRebootDeadline)
 	}
+	if err := module.ValidateOrder(req.Order); err != nil {
+		return r, api.Invalid("order", "%v", err)
+	}
 	for _, leftovers := range req.Remove {
 		if err := leftovers.Validate(); err != nil {
 			return r, err
@@ -154,6 +158,7 @@ func (s *Service) addNodeRollout(t *store.Tx, b *api.Blueprint, req api.RebootRe
 		KeepsImages:     !t.Caller.May(api.ActBootContent),
 		Limited:         t.Caller.Selector != "",
 		Patch:           patch,
+		Groups:          req.Order,
 	}
 	var image api.Image
 	if req.Image != "" {
@@ -173,8 +178,12 @@ func (s *Service) addNodeRollout(t *store.Tx, b *api.Blueprint, req api.RebootRe
 	if err != nil {
 		return r, err
 	}
+	groups, err := requireGroups(t, req.Order, req.NodeIDs)
+	if err != nil {
+		return r, err
+	}
 
-	// Nodes that are already drained go last. The first nodes of a rollout should reveal problems, and a
+	// Nodes that are already drained go last in their group. The first nodes of a rollout should reveal problems, and a
 	// node that runs nothing cannot show whether workloads come back.
 	var drained []api.RolloutNode
 	listed := map[string]bool{}
@@ -184,7 +193,7 @@ func (s *Service) addNodeRollout(t *store.Tx, b *api.Blueprint, req api.RebootRe
 		}
 		listed[nodeID] = true
 		n := nodes[nodeID]
-		entry := api.RolloutNode{ID: n.ID, Title: n.Title(), Step: api.RebootPending}
+		entry := api.RolloutNode{ID: n.ID, Title: n.Title(), Step: api.RebootPending, Group: groups[nodeID]}
 		entry.GivenUp = slices.Compact(slices.Sorted(slices.Values(req.GiveUp[n.ID])))
 		if patch != nil {
 			entry.Remove.Kernels = req.Remove[n.ID].Kernels
@@ -202,6 +211,7 @@ func (s *Service) addNodeRollout(t *store.Tx, b *api.Blueprint, req api.RebootRe
 		}
 	}
 	r.Nodes = append(r.Nodes, drained...)
+	slices.SortStableFunc(r.Nodes, func(a, b api.RolloutNode) int { return cmp.Compare(a.Group, b.Group) })
 	r.Total = len(listed)
 
 	kept, err := makeRoomForReboot(b.Rollouts, &r)

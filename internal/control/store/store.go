@@ -124,6 +124,8 @@ type Tx struct {
 	loaded   *Machine   // the last result of LoadMachine, or nil
 
 	auditLimit auditLimit
+
+	collectDiff func(api.ObjectChange) // nil outside a dry run; see ShowChange
 }
 
 // Write runs f in a transaction and returns once it is durable. f may run more
@@ -133,6 +135,7 @@ func (s *Store) Write(ctx context.Context, name string, now time.Time, by api.Ca
 	var t *Tx
 	err := s.DB.Write(ctx, name, now, by, func(inner *db.Tx) error {
 		t = &Tx{Tx: inner, Store: s}
+		t.collectDiff, _ = ctx.Value(diffKey{}).(func(api.ObjectChange))
 		if by.IsMachine() || by.Role == api.Maintainer {
 			t.LimitAudit()
 		}

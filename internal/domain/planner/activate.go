@@ -65,7 +65,7 @@ func (p *plan) initializationWait(n *node) string {
 			// described its operating system yet, which it does after its first report. Until then, all of
 			// the module's Needs look unmet.
 			lacksProfile := n.input.Seen.Profile.Arch == "" && n.input.InitrdOnlyImage == ""
-			if lacksProfile && len(mod.desired.Needs) > 0 && module.Selects(mod.desired.Place.Where, n.input.Labels) {
+			if lacksProfile && len(mod.desired.Needs) > 0 && n.input.matches(mod.desired.Place.Where) {
 				return "it may need " + mod.name + ", and its agent has not reported its operating system yet"
 			}
 			continue
@@ -100,7 +100,7 @@ func (p *plan) awaitNewNode(mod *moduleState, n *node) bool {
 		return false
 	}
 	// Until the agent has described its operating system, only the labels can rule the node out.
-	matches := module.Selects(m.Place.Where, n.input.Labels)
+	matches := n.input.matches(m.Place.Where)
 	if s := n.seen(); s != nil && s.Profile.Arch != "" {
 		matches = p.unmetRequirement(n, m) == nil
 	}

@@ -29,7 +29,7 @@ func (mr *moduleRollout) canaryPassed() bool {
 	return !mr.isFirst() && c.verified > 0 && c.outdated+c.inFlight == 0
 }
 
-// chooseStartVersion chooses what new placements run. Until the canary has passed, and
+// chooseStartVersion chooses what new placements run. Until the canary has passed and the last group has its turn, and
 // while the rollout is paused or halted, they get the last version that is known to work, so that a
 // failed version does not spread through new nodes or replacements.
 func (p *plan) chooseStartVersion(mod *moduleState) {
@@ -39,7 +39,8 @@ func (p *plan) chooseStartVersion(mod *moduleState) {
 	}
 	// If the module has no placements, its stable version may not fit any node, so use the desired one.
 	neverRan := mod.progress.total == 0 && mod.rollout.Started == 0
-	if !mod.isOnHold() && (mod.canaryPassed() || neverRan) {
+	isProven := mod.canaryPassed() && !mod.holdsBackGroups()
+	if !mod.isOnHold() && (isProven || neverRan) {
 		return
 	}
 	if old := p.versions[versionKey{mod.name, mod.rollout.From.Version}]; old != nil && p.changesWorkload(&mod.moduleRollout) {

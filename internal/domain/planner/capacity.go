@@ -129,7 +129,7 @@ func (p *plan) noteDisputed() {
 // unmetRequirement returns the first of module m's requirements that the node does not
 // meet, or nil.
 func (p *plan) unmetRequirement(n *node, m *module.Module) rejection {
-	if !module.Selects(m.Place.Where, n.input.Labels) {
+	if !n.input.matches(m.Place.Where) {
 		return labelsMissing
 	}
 	if m.Place.ControlPlane && !n.input.KeyHolder {
@@ -222,7 +222,7 @@ func (p *plan) findDisk(n *node, m *module.Module, role module.DiskRole, exclude
 	best, fewest := "", 0
 	for i := range n.input.Disks {
 		d := &n.input.Disks[i]
-		if d.ID == exclude || !n.diskUsable(d) || !module.Selects(m.Place.WhereDisk, d.Labels) {
+		if d.ID == exclude || !n.diskUsable(d) || !m.Place.WhereDisk.Matches(d.Labels) {
 			continue
 		}
 		free, count := p.diskUsage(n, d)

@@ -170,9 +170,10 @@ func (p *plan) unappliedLabel(n *node, at int, isSelected func(input string) boo
 		return r, false
 	}
 	r = api.Rollout{Kind: api.RolloutInputs, Module: pl.Module}
-	for _, label := range sortedKeys(desired.Place.Where) {
-		if isSelected(module.LabelPrefix+label) && n.input.Labels[label] != desired.Place.Where[label] {
-			r.Inputs = []string{module.LabelPrefix + label}
+	mustLeave := !n.input.matches(desired.Place.Where)
+	for _, term := range desired.Place.Where.Terms() {
+		if mustLeave && isSelected(module.LabelPrefix+term.Key) && !term.Accepts(n.input.Labels[term.Key]) {
+			r.Inputs = []string{module.LabelPrefix + term.Key}
 			r.State, r.Reason = n.describeLeaving(pl, report)
 			return r, true
 		}
@@ -188,11 +189,11 @@ func (p *plan) unappliedLabel(n *node, at int, isSelected func(input string) boo
 	if !isStarting || !n.isReachable() || n.isConfigPaused() {
 		return r, false
 	}
-	for _, label := range sortedKeys(desired.Place.Where) {
-		if !isSelected(module.LabelPrefix + label) {
+	for _, term := range desired.Place.Where.Terms() {
+		if !isSelected(module.LabelPrefix + term.Key) {
 			continue
 		}
-		r.Inputs = []string{module.LabelPrefix + label}
+		r.Inputs = []string{module.LabelPrefix + term.Key}
 		r.State, r.Reason = api.RolloutProgressing, pl.Name+" has yet to be verified on "+n.title()
 		if failure := p.verificationFailure(desired, n, at); failure != "" {
 			r.State, r.FailedPlacement = api.RolloutHalted, pl.ID

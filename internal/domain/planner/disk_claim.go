@@ -132,7 +132,7 @@ func (p *plan) noDiskReason(n *node, m *module.Module, role module.DiskRole, rea
 		if n.wouldUseIfHealthy(d, m) {
 			return exceptFailingDisk.with(reason)
 		}
-		if !n.diskUsable(d) || !module.Selects(m.Place.WhereDisk, d.Labels) {
+		if !n.diskUsable(d) || !m.Place.WhereDisk.Matches(d.Labels) {
 			continue
 		}
 		if holder := p.diskHolder(n, d, m, p.diskUse(m, role), ""); holder != nil {
@@ -144,5 +144,5 @@ func (p *plan) noDiskReason(n *node, m *module.Module, role module.DiskRole, rea
 
 // wouldUseIfHealthy reports whether d is failing, and could otherwise take a placement of m.
 func (n *node) wouldUseIfHealthy(d *Disk, m *module.Module) bool {
-	return d.Failing && n.diskOffered(d) && module.Selects(m.Place.WhereDisk, d.Labels)
+	return d.Failing && n.diskOffered(d) && m.Place.WhereDisk.Matches(d.Labels)
 }

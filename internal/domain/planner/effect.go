@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 )
 
@@ -85,6 +86,9 @@ func (s *effectSum) add(n *node, pl *api.BlueprintPlacement, m *module.Module, e
 	}
 	if !pl.Declared() && slices.Contains([]fate{fateStops, fateRestarts, fateChanges}, e.fate) { // it is not running
 		e = effect{}
+	}
+	if e.fate == fateRestarts && !slices.ContainsFunc(m.Resources, func(r resource.Resource) bool { return r.IsWorkload() }) {
+		e.fate = fateChanges // it has nothing that could restart
 	}
 	s.Total++
 	s.affected = s.affected || e.fate != fateStays

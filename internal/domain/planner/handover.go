@@ -140,14 +140,19 @@ func (p *plan) isUnwanted(n *node, pl *api.BlueprintPlacement, m *module.Module)
 
 // isSelected reports whether the labels and pins of m select the node and the disk of a placement.
 func (n *node) isSelected(pl *api.BlueprintPlacement, m *module.Module) bool {
-	if d := n.disk(pl.Disk); d != nil && m.Place.EachDisk && !module.Selects(m.Place.WhereDisk, d.Labels) {
+	if d := n.disk(pl.Disk); d != nil && m.Place.EachDisk && !m.Place.WhereDisk.Matches(d.Labels) {
 		return false
 	}
 	return selectsNode(m, n.input)
 }
 
+// matches reports whether s selects the node.
+func (n *Node) matches(s module.Selector) bool {
+	return s.MatchesNode(n.Labels, n.shortName(), n.Serial)
+}
+
 func selectsNode(m *module.Module, n *Node) bool {
-	return module.Selects(m.Place.Where, n.Labels) && (len(m.Place.Pinned) == 0 || slices.Contains(m.Place.Pinned, n.ID))
+	return n.matches(m.Place.Where) && (len(m.Place.Pinned) == 0 || slices.Contains(m.Place.Pinned, n.ID))
 }
 
 func isEvacuating(pl *api.BlueprintPlacement) bool {

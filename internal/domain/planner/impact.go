@@ -83,10 +83,22 @@ func (review *Review) addImpact(name string, old, next *outcome) {
 	if was.desired != nil && is.desired != nil && was.desired.Version != is.desired.Version {
 		impact.BlockingMinimum = next.blockingMinimum(is)
 	}
-	cannotRollOut := newlyUnmatched || impact.BlockingMinimum > 0
+	impact.EmptyGroups = newlyEmptyGroups(name, old, next)
+	cannotRollOut := newlyUnmatched || impact.BlockingMinimum > 0 || len(impact.EmptyGroups) > 0
 	if cannotRollOut || impact.AbandonsData || losesPlacements {
 		review.Impacts = append(review.Impacts, impact)
 	}
+}
+
+// newlyEmptyGroups returns the selectors of a module's order that match none of its nodes because of the change. The
+// return to an older version has none, so that a rollback never halts for its order.
+func newlyEmptyGroups(name string, old, next *outcome) []string {
+	was, is := cmp.Or(old.modules[name], new(moduleOutcome)), next.modules[name]
+	if was.desired != nil && is.desired != nil && is.desired.Version < was.desired.Version {
+		return nil
+	}
+	known := old.emptyGroups(was.desired, was.staying)
+	return slices.DeleteFunc(next.emptyGroups(is.desired, is.staying), func(text string) bool { return slices.Contains(known, text) })
 }
 
 // blockingMinimum returns the minimum of an each-node or each-disk module if the fleet has no placement to spare
@@ -128,7 +140,7 @@ func (p *plan) countSlots(m *module.Module) (count int) {
 			continue
 		}
 		for at := range n.input.Disks {
-			if d := &n.input.Disks[at]; n.diskUsable(d) && module.Selects(m.Place.WhereDisk, d.Labels) {
+			if d := &n.input.Disks[at]; n.diskUsable(d) && m.Place.WhereDisk.Matches(d.Labels) {
 				count++
 			}
 		}
@@ -149,7 +161,7 @@ func (p *plan) matchesNoNode(m *module.Module) bool {
 		return false
 	}
 	diskMatches := func(d Disk) bool {
-		return d.State != api.DiskDecommissioned && module.Selects(m.Place.WhereDisk, d.Labels)
+		return d.State != api.DiskDecommissioned && m.Place.WhereDisk.Matches(d.Labels)
 	}
 	required := m.RequiredLabels()
 	if m.Place.Spread != "" {
@@ -166,7 +178,7 @@ func (p *plan) matchesNoNode(m *module.Module) bool {
 		if !selectsNode(m, n.input) || slices.ContainsFunc(required, lacksLabel) {
 			continue
 		}
-		if len(m.Place.WhereDisk) == 0 || slices.ContainsFunc(n.input.Disks, diskMatches) {
+		if m.Place.WhereDisk.IsZero() || slices.ContainsFunc(n.input.Disks, diskMatches) {
 			return false
 		}
 	}
@@ -200,6 +212,7 @@ func moduleObstacles(before *Input, next *outcome) (all []Obstacle) {
 		} else if reason := p.validateModule(m); reason != "" {
 			all = append(all, Obstacle{Module: m.Name, Field: fieldAtFault(p.newestVersion(m.Name), m), Reason: reason})
 		}
+		all = append(all, next.selectorObstacles(old, m)...)
 		if cycle := module.FindCycle(m, after.Modules); cycle != nil {
 			reason := "dependency cycle: " + strings.Join(cycle, " after ") +
 				"; none of these modules could start, so remove one of the dependencies"
@@ -214,6 +227,48 @@ func moduleObstacles(before *Input, next *outcome) (all []Obstacle) {
 				reason := "no node in the fleet has the ID " + id + "; list the IDs with muster machine ls"
 				all = append(all, Obstacle{Module: m.Name, Field: "place.pinned", Reason: reason})
 			}
+		}
+	}
+	return all
+}
+
+// selectorObstacles returns an obstacle for each new selector of m that tests a property which only the CLI knows, such
+// as "state" or "os". Such a key would pass for a missing label, and so match no node or, if negated, every node.
+// old is the version that m replaces, or nil.
+func (p *plan) selectorObstacles(old, m *module.Module) (all []Obstacle) {
+	old = cmp.Or(old, new(module.Module))
+	nodeLabels, diskLabels := map[string]bool{"host": true, "serial": true}, map[string]bool{}
+	for i := range p.input.Nodes {
+		for key := range p.input.Nodes[i].Labels {
+			nodeLabels[key] = true
+		}
+		for _, d := range p.input.Nodes[i].Disks {
+			for key := range d.Labels {
+				diskLabels[key] = true
+			}
+		}
+	}
+	check := func(field string, s module.Selector, properties api.SelectorKeys, known map[string]bool) {
+		for _, term := range s.Terms() {
+			if !s.IsText() || !properties.Has(term.Key) || known[term.Key] {
+				continue
+			}
+			reason := term.Key + " is not a label, and a module selects only by labels and by a node's host and serial; set a label instead"
+			if slices.Contains(module.NeedNames, term.Key) {
+				reason += ", or use needs." + term.Key
+			}
+			all = append(all, Obstacle{Module: m.Name, Field: field, Reason: reason})
+		}
+	}
+	if !m.Place.Where.Equal(old.Place.Where) {
+		check("place.where", m.Place.Where, api.MachineSelectorKeys, nodeLabels)
+	}
+	if !m.Place.WhereDisk.Equal(old.Place.WhereDisk) {
+		check("place.where_disk", m.Place.WhereDisk, api.DiskSelectorKeys, diskLabels)
+	}
+	for _, text := range m.Rollout.Order {
+		if !slices.Contains(old.Rollout.Order, text) {
+			check("rollout.order", module.NewSelector(text), api.MachineSelectorKeys, nodeLabels)
 		}
 	}
 	return all

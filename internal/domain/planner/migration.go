@@ -3,7 +3,6 @@ package planner
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -56,7 +55,7 @@ func (p *plan) destinationChooser(mod *moduleState, source nodePlacement, avoide
 	m := p.versionOf(pl)
 	// The guest keeps its module version when it migrates. But it may be leaving because the desired
 	// version selects nodes by other labels, so choose the destination by those labels.
-	if where := mod.desired.Place.Where; !maps.Equal(where, m.Place.Where) {
+	if where := mod.desired.Place.Where; !where.Equal(m.Place.Where) {
 		m = new(*m)
 		m.Place.Where = where
 	}

@@ -189,14 +189,19 @@ func (p *plan) isAppliedBefore(a, b string) bool {
 func (c *change) restartedByChange(nodeID string) map[string]bool {
 	if c.restarted == nil {
 		c.restarted = map[string]map[string]bool{}
-		c.renderBefore, c.renderAfter = blueprint.NewRenderer(c.before.Parent), blueprint.NewRenderer(c.final)
+		// A change of nodes is compared with where the other rollouts lead, because they reach those nodes too.
+		reference := c.before.Parent
+		if len(c.modules)+len(c.placements) == 0 && len(c.nodes) > 0 {
+			reference = c.withoutChange().final
+		}
+		c.renderBefore, c.renderAfter = blueprint.NewRenderer(reference), blueprint.NewRenderer(c.final)
 	}
 	if ids, known := c.restarted[nodeID]; known {
 		return ids
 	}
 	ids := map[string]bool{}
 	c.restarted[nodeID] = ids
-	oldNode, newNode := c.renderBefore.Node(nodeID), c.renderAfter.Node(nodeID)
+	oldNode, newNode := blueprint.FindNode(c.before.Parent, nodeID), c.renderAfter.Node(nodeID)
 	if oldNode == nil || newNode == nil || oldNode.Generation == newNode.Generation {
 		return ids
 	}

@@ -185,7 +185,7 @@ func (p *plan) misfitReason(n *node, m *module.Module) rejection {
 			continue
 		}
 		switch {
-		case !module.Selects(m.Place.WhereDisk, d.Labels):
+		case !m.Place.WhereDisk.Matches(d.Labels):
 			reason = labeledDiskMissing
 		case p.diskHolder(n, d, m, p.diskUse(m, module.DurableDisk), "") != nil:
 			reason = freeDiskMissing
@@ -236,9 +236,9 @@ func (p *plan) placeOnNode(mod *moduleState, i int, existing []placementRef) {
 // and disk.
 func (p *plan) reconcileSlot(mod *moduleState, i int, disk string, existing []placementRef) {
 	n, m := &p.nodes[i], mod.desired
-	selected := module.Selects(m.Place.Where, n.input.Labels)
+	selected := n.input.matches(m.Place.Where)
 	if d := n.disk(disk); d != nil {
-		selected = selected && module.Selects(m.Place.WhereDisk, d.Labels)
+		selected = selected && m.Place.WhereDisk.Matches(d.Labels)
 	}
 	awaitsPredecessor := false // an ended placement is still in the way of a new one
 	for _, r := range existing {

@@ -88,6 +88,7 @@ type change struct {
 	outcome    map[string]placed // the placements that have not ended once the plans converge
 	replacedBy map[string]string // maps the ID of a placement to that of its replacement
 	final      *api.Blueprint    // the last blueprint of the simulation
+	baseline   *baseline         // see withoutChange
 	abandoned  map[string]bool   // IDs of the placements that leave without their data
 
 	// What restartedByChange has found, by node, and its renderers of the first and the last blueprint.
@@ -261,7 +262,13 @@ func (c *change) simulate() (d ChangePreview) {
 	if c.isLoss() {
 		impacts = LossImpacts(c.before, c.Nodes, c.Disks)
 	} else {
-		impacts = sumEffects(c.before, c.plannedEffects())
+		planned := c.plannedEffects()
+		impacts = sumEffects(c.before, func(n *node, pl *api.BlueprintPlacement, m *module.Module) effect {
+			if e := planned(n, pl, m); !c.happensAnyway(pl, e.fate) {
+				return e
+			}
+			return effect{}
+		})
 	}
 	impacts = c.addStarts(impacts)
 	for _, impact := range impacts {
@@ -293,6 +300,7 @@ func (c *change) simulate() (d ChangePreview) {
 	d.Impact = c.describeNodes(impacts)
 	d.Impact.Include(review.Impacts)
 	d.Impact.Notes = append(d.Impact.Notes, c.secondCopyNotes()...)
+	c.addOrders(&d.Impact)
 
 	// Add what remains blocked or pending in the end.
 	if d.Final == nil {
@@ -349,6 +357,8 @@ func (c *change) checkTurns() (wait string, leftOut []string) {
 		}
 		switch {
 		case reason == "":
+		case i > 0 && c.Groups[id] < len(c.Order):
+			leftOut = append(leftOut, n.input.shortName()+" will hold up the groups after "+c.Order[c.Groups[id]]+": "+reason)
 		case i == 0:
 			wait = "node " + n.title() + " cannot begin its turn yet: " + reason
 		default:
@@ -486,15 +496,17 @@ func (c *change) addStarts(impacts []api.Impact) []api.Impact {
 			continue
 		}
 		at := slices.IndexFunc(impacts, func(i api.Impact) bool { return i.Module == pl.Module })
-		if at < 0 && c.Event == "" && c.concerns(pl.node, pl.BlueprintPlacement) {
+		isOwn := c.Event == "" && c.concerns(pl.node, pl.BlueprintPlacement)
+		if at < 0 && !isOwn || c.startsAnyway(pl) {
+			continue
+		}
+		if at < 0 {
 			at = len(impacts)
 			impacts = append(impacts, c.unaffected(pl.Module))
 		}
-		if at >= 0 {
-			e := impacts[at].Effect
-			i, _ := slices.BinarySearch(e.Starts, names[pl.node])
-			e.Starts = slices.Insert(e.Starts, i, names[pl.node])
-		}
+		e := impacts[at].Effect
+		i, _ := slices.BinarySearch(e.Starts, names[pl.node])
+		e.Starts = slices.Insert(e.Starts, i, names[pl.node])
 	}
 	return impacts
 }

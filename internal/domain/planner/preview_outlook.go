@@ -3,6 +3,7 @@ package planner
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -40,7 +41,7 @@ func (c *change) addOutlook(p *api.ImpactPreview, last *api.PlanReport) {
 		case isDrain:
 			// Skip the line. Such a wait ends when the drained node returns to service, and the preview
 			// already shows what is unavailable until then.
-		case isNamed, affected[line.Module]:
+		case (isNamed || affected[line.Module]) && !c.waitsAnyway(line):
 			p.Afterwards = append(p.Afterwards, line.Text)
 		}
 	}
@@ -48,6 +49,27 @@ func (c *change) addOutlook(p *api.ImpactPreview, last *api.PlanReport) {
 		if line.Forecast != "" && c.nodes[line.Node] && !c.awaitsTurn(line.Node) {
 			p.Notes = append(p.Notes, line.Forecast)
 		}
+	}
+}
+
+// addOrders says in p in which order the change reaches the nodes of each module that it updates. It also warns of
+// empty groups, even if they were empty before the change.
+func (c *change) addOrders(p *api.ImpactPreview) {
+	var after *outcome
+	for i := range p.Modules {
+		impact := &p.Modules[i]
+		m, e := module.Find(c.after.Modules, impact.Module), impact.Effect
+		if m == nil || e == nil || !c.modules[m.Name] {
+			continue
+		}
+		if len(m.Rollout.Order) == 0 || len(e.Restarts)+len(e.Changes)+len(e.Moves)+len(e.Waits) == 0 {
+			continue
+		}
+		if after == nil {
+			after = findOutcome(c.after)
+		}
+		impact.EmptyGroups = after.emptyGroups(m, after.modules[m.Name].staying)
+		p.Notes = append(p.Notes, "order of "+m.Name+": "+strings.Join(m.Rollout.Order, ", then ")+", then the rest")
 	}
 }
 
@@ -141,12 +163,15 @@ func (c *change) findFirstTurn() {
 	if len(c.Nodes) < 2 {
 		return
 	}
+	c.Nodes = slices.Clone(c.Nodes)
+	slices.SortStableFunc(c.Nodes, func(a, b string) int { return cmp.Compare(c.Groups[a], c.Groups[b]) })
+	firstGroup := c.Groups[c.Nodes[0]]
 	in := c.before
 	rr := &rebootRollout{plan: loadPlan(&in, newInvalidDeclarations()), rollout: new(api.Rollout)}
 	for _, drained := range []bool{false, true} {
 		for i, id := range c.Nodes {
 			n := rr.findNode(id)
-			if n == nil || drained != (n.input.Policy == api.PolicyQuiesce) {
+			if n == nil || c.Groups[id] > firstGroup || drained != (n.input.Policy == api.PolicyQuiesce) {
 				continue
 			}
 			if rr.deferral(n) == "" && rr.fleetBudgetBlocker(n) == "" {

@@ -139,6 +139,7 @@ const (
 	diskNotShareable
 	hostsSibling
 	unfitForCanary
+	inLaterGroup
 )
 
 // rejectionTexts holds the format of each kind. A text must read well both after a count, as in "2
@@ -206,6 +207,7 @@ var rejectionTexts = [...]string{
 	inputMovesData:   "holding data that would stay behind at its old path (%s)",
 	diskNotShareable: "using disk %s also for %s, with which this version cannot share it",
 	hostsSibling:     "hosting another replica, which this version does not allow",
+	inLaterGroup:     "in a later group of the rollout's order",
 	unfitForCanary:   "already failing, and the canary needs a node that works",
 }
 

@@ -126,11 +126,15 @@ func (p *plan) startRebootRollback(undone api.Rollout) {
 		StartedAt:       p.input.CreatedAt,
 		ProgressAt:      p.input.CreatedAt,
 		DeadlineSeconds: undone.DeadlineSeconds,
+		Groups:          undone.Groups,
 	}
 	for _, entry := range undone.Nodes {
 		if entry.ChangedImage() {
-			r.Nodes = append(r.Nodes,
-				api.RolloutNode{ID: entry.ID, Title: entry.Title, Step: api.RebootPending, Image: entry.Previous})
+			back := api.RolloutNode{ID: entry.ID, Title: entry.Title, Step: api.RebootPending, Image: entry.Previous, Group: entry.Group}
+			if entry.Step == api.RebootFailed { // a node that the image has broken neither waits for a group nor holds one up
+				back.Group = -1
+			}
+			r.Nodes = append(r.Nodes, back)
 		}
 	}
 	r.Total = len(r.Nodes)

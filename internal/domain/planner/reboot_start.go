@@ -34,6 +34,7 @@ func (rr *rebootRollout) startNodes() {
 	// The room in the budget that such a node has lent to the clients of its backend is not for another reboot.
 	isRoomLent := slices.ContainsFunc(rr.nodes, func(n node) bool { return n.awaitsBackend })
 	reportedWait := false
+	groupWait, reportedGroup := rr.advanceGroups(), false
 	for i := range r.Nodes {
 		if !r.State.Running() { // the previous node may have halted the rollout
 			break
@@ -56,6 +57,11 @@ func (rr *rebootRollout) startNodes() {
 		case entry.Deferral != "":
 		case n.rebooting || boot.Order.isUnstoppable():
 			rr.wait(entry, earlierTurnUnfinished, entry.Title, entry.ID)
+		case groupWait != "" && entry.Group > r.Group:
+			if !reportedGroup { // report only the first of what may be many nodes
+				rr.wait(entry, turnWaits, entry.Title, rr.turnOf(entry).verb, groupWait)
+				reportedGroup = true
+			}
 		case !entry.Prepared:
 		case preparing && len(canaryPassed) == 0:
 			// Wait until all nodes are prepared, so that a failure on any of them halts the rollout before a

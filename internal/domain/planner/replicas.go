@@ -61,6 +61,7 @@ type replicaSet struct {
 	departing    []departingReplica
 	replacements map[string]placementRef // replacement of each departing replica, by the departing replica's ID
 	byID         map[string]placementRef // the module's placements by ID; built on first use
+	surging      *moduleRollout          // the rollout for which new replicas are created, or nil
 	// stoppedDataNode is the name of a node with a stopped replica. It is set only if the module holds data,
 	// and has no available replica from which to copy the data. A new replica must not start then: it would
 	// start empty, and be mistaken for a valid replacement.
@@ -224,7 +225,7 @@ func (p *plan) departureReason(n *node, pl *api.BlueprintPlacement, m *module.Mo
 		return nodeRemoved
 	case n.input.Policy == api.PolicyQuiesce && movesOnDrain(pl, m):
 		return nodeDrained
-	case !module.Selects(m.Place.Where, n.input.Labels):
+	case !n.input.matches(m.Place.Where):
 		return labelsLost
 	case m.Place.ControlPlane && !n.input.KeyHolder:
 		return masterKeyLost
@@ -294,7 +295,9 @@ func (s *replicaSet) addMissing() {
 // nodeChooser returns the chooser for new replicas, creating it on first use. A move needs a connected node.
 func (s *replicaSet) nodeChooser() *chooser {
 	if s.chooser == nil && s.updating {
-		s.chooser = s.p.newChooser(s.mod, s.mod.desired, s.staying, true, s.mod.surgeRejection)
+		s.chooser = s.p.newChooser(s.mod, s.mod.desired, s.staying, true, s.replacementRejection)
+	} else if s.chooser == nil && s.surging != nil {
+		s.chooser = s.p.newChooser(s.mod, s.mod.startVersion, s.staying, len(s.departing) > 0, s.replacementRejection)
 	} else if s.chooser == nil {
 		s.chooser = s.p.newChooser(s.mod, s.mod.startVersion, s.staying, len(s.departing) > 0, nil)
 	}

@@ -71,7 +71,12 @@ func (s *replicaSet) replaceDeparting(d *departingReplica) {
 		defer func() { s.chooser = nil }()
 		// Each replica that stays has the desired version, or can try it in place.
 		isCanary := !s.mod.isOnHold() && len(s.staying) < s.mod.desired.Rollout.CanarySize()
-		if _, fits := s.chooser.next(); fits && !isCanary {
+		destination, fits := s.chooser.next()
+		if fits && s.mod.isEarly(&s.p.nodes[destination]) {
+			s.p.reportWait(n.subjectOf(pl), departureWaits, pl.Name, n.title(), s.p.groupWait(&s.mod.moduleRollout, &s.p.nodes[destination]))
+			return
+		}
+		if fits && !isCanary {
 			s.p.reportWait(n.subjectOf(pl), departureWaits, pl.Name, n.title(), s.mod.paceReason())
 			return
 		}

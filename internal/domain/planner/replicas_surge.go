@@ -21,7 +21,7 @@ func (p *plan) surgingRollout(mod *moduleState, pl *api.BlueprintPlacement) *mod
 // nodes with the fewest replicas, not counting the replicas that are being replaced.
 func (s *replicaSet) surgeUpdate(mr *moduleRollout, old []placementRef) {
 	p, mod := s.p, s.mod
-	s.updating = mr.changesVersion()
+	s.updating, s.surging = mr.changesVersion(), mr
 
 	// Select all replicas to replace before placing any replacement, so that the choice of nodes does not
 	// count them as staying.
@@ -47,6 +47,8 @@ func (s *replicaSet) surgeUpdate(mr *moduleRollout, old []placementRef) {
 			// The replica is itself the replacement in an unfinished move. Replacing it now would leave the
 			// original replica of that move without a replacement.
 			p.reportWait(mr.subjectOf(n, pl), updateAwaitsReplaced, pl.Name, n.title(), pl.Version)
+		case mr.isEarly(n):
+			p.reportWait(mr.subjectOf(n, pl), updateWaits, pl.Name, n.title(), pl.Version, p.groupWait(mr, n))
 		case mr.updateSlots() <= 0, mr.batchIsTaken(), mod.evidence != nil && mod.evidence.postponed:
 			// The batch is full, or the replaced replicas of the previous batch still take up capacity.
 			p.reportWait(mr.subjectOf(n, pl), updateWaits, pl.Name, n.title(), pl.Version, mr.paceReason())
@@ -71,4 +73,15 @@ func (s *replicaSet) surgeUpdate(mr *moduleRollout, old []placementRef) {
 		destination.editPlacement(added.at).Dependents = p.findDependents(destination, []int{added.at})
 		s.markMoving(r)
 	}
+}
+
+// replacementRejection returns why node n cannot take a replacement that the rollout s.surging starts, or nil.
+func (s *replicaSet) replacementRejection(n *node) rejection {
+	if s.surging.isEarly(n) {
+		return inLaterGroup
+	}
+	if s.updating {
+		return s.mod.surgeRejection(n)
+	}
+	return nil
 }

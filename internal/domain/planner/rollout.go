@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -18,6 +19,9 @@ type moduleRollout struct {
 	progress        progress
 	probes          int // nodes whose change waits for them to answer a probe
 	peakUpdateSlots int // see probeLimit
+
+	order       []module.Selector // the parsed rollout.Groups; nil until needed
+	groupReason string            // see groupWait; "" until needed
 }
 
 // changesVersion reports whether this is the rollout of the module's version.
@@ -245,11 +249,15 @@ func (p *plan) startRollout(mod *moduleState) {
 		Module:     mod.name,
 		From:       api.Revision{Version: p.stableVersion(mod)},
 		To:         api.Revision{Version: mod.target},
+		Groups:     mod.desired.Rollout.Order,
 		StartedAt:  now,
 		ProgressAt: now,
 	}
 	if last != nil && last.State == api.RolloutRolledBack && last.From.Version == r.To.Version {
 		r.RollbackOf = last.ID
+		if len(last.Groups) > 0 { // the earlier version may have been written before the order
+			r.Groups = last.Groups
+		}
 		p.haltGivers(last)
 		if r.From.Version == 0 { // the parent blueprint no longer has the version to return to
 			r.From = r.To

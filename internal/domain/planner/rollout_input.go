@@ -47,6 +47,7 @@ func (mod *moduleState) findRollout(id string) *moduleRollout {
 func (p *plan) startInputRollout(mod *moduleState, r api.Rollout) *moduleRollout {
 	r.ID = deriveID(p.input.Seed, int64(len(p.inputRollouts)+1), p.input.ID+"/"+mod.name)
 	r.Kind, r.Module = api.RolloutInputs, mod.name
+	r.Groups = mod.desired.Rollout.Order
 	r.State = cmp.Or(r.State, api.RolloutProgressing)
 	r.StartedAt, r.ProgressAt = p.input.CreatedAt, p.input.CreatedAt
 	mr := &moduleRollout{mod: mod, rollout: &r}
@@ -511,7 +512,7 @@ func (t *inputTracker) changeStarting() {
 			// A placement that has never run makes a poor canary, unless it was started to be one.
 			isCanary := mr.updateSlots() > 0 && (pl.Unverified.Restarted || pl.Replaces != "")
 			isDue := mr.isAutomatic() || mr.canaryPassed() || isCanary
-			mayChange := isDue && len(pl.Unverified.Rollouts) == 0
+			mayChange := isDue && !mr.isEarly(n) && len(pl.Unverified.Rollouts) == 0
 			if mr.changesVersion() {
 				mayChange = pl.Version == t.mod.target
 			}

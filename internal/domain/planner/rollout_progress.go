@@ -365,6 +365,7 @@ func (p *plan) finishRollouts() {
 		}
 		for _, mr := range mod.rollouts() {
 			if mr.isRollingOut() || mr.isCatchingUp() {
+				p.advanceGroups(mr)
 				p.finishRollout(mr)
 			}
 		}

@@ -50,7 +50,7 @@ func (p *plan) settledReplicas(mod *moduleState) []placementRef {
 // spreadOptionsOf returns what the replicas of m could be spread over. Modules that select the same
 // nodes share one entry of cache.
 func (p *plan) spreadOptionsOf(m *module.Module, cache map[string]*spreadOptions) *spreadOptions {
-	cacheKey := fmt.Sprint(m.Place.Spread, m.Place.Where, m.Place.ControlPlane)
+	cacheKey := fmt.Sprint(m.Place.Spread, m.Place.Where.IsText(), m.Place.Where, m.Place.ControlPlane)
 	if options := cache[cacheKey]; options != nil {
 		return options
 	}
@@ -63,7 +63,7 @@ func (p *plan) spreadOptionsOf(m *module.Module, cache map[string]*spreadOptions
 		if m.Place.ControlPlane && !n.input.KeyHolder {
 			continue
 		}
-		if value := n.spreadGroup(m.Place.Spread); value != "" && module.Selects(m.Place.Where, n.input.Labels) {
+		if value := n.spreadGroup(m.Place.Spread); value != "" && n.input.matches(m.Place.Where) {
 			values[value] = true
 			options.nodes++
 		}

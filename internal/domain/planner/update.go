@@ -136,7 +136,7 @@ func (p *plan) updatePaused(mr *moduleRollout, r placementRef) {
 	// If no running placement can try the revision first, do not wait for that. A version is tried even so,
 	// unless an operator has stopped all the module's virtual machines.
 	c := &mr.progress
-	mayUpdate := mr.canaryPassed() || c.lacksCanary()
+	mayUpdate := mr.canaryPassed() && !mr.isEarly(n) || c.lacksCanary()
 	if mr.changesVersion() {
 		mayUpdate = mod.mayGetDesiredVersion(n) || c.stopped == c.total || p.revokesWithoutCanary(mod, pl)
 	}
@@ -414,6 +414,8 @@ func (p *plan) removeUnselected(mod *moduleState, r placementRef, reasonText str
 	case mod.isForced():
 	case p.holdsRemoval(mod, n) && !n.isUnhealthy(r.at):
 		return mod.holdReason()
+	case mod.isEarly(n) && p.isRemovedByRollout(mod, n):
+		return p.groupWait(&mod.moduleRollout, n)
 	case n.needsBudget(r.at) && !p.isWithdrawn(pl, api.WithdrawForRemoval) && mod.removing >= mod.batchSize():
 		return "waiting for other placements to be removed"
 	}
@@ -421,9 +423,15 @@ func (p *plan) removeUnselected(mod *moduleState, r placementRef, reasonText str
 }
 
 // holdsRemoval reports whether the rollout of the module's version is on hold, and may be why node n is no longer
-// selected. If the earlier version does not select n either, its labels have changed, which is another change.
+// selected.
 func (p *plan) holdsRemoval(mod *moduleState, n *node) bool {
-	if !mod.isOnHold() || mod.isFirst() {
+	return mod.isOnHold() && p.isRemovedByRollout(mod, n)
+}
+
+// isRemovedByRollout reports whether the rollout of the module's version may be why node n is no longer selected.
+// If the earlier version does not select n either, its labels have changed, which is another change.
+func (p *plan) isRemovedByRollout(mod *moduleState, n *node) bool {
+	if mod.isFirst() {
 		return false
 	}
 	earlier := p.versions[versionKey{mod.name, mod.rollout.From.Version}]

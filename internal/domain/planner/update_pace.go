@@ -125,7 +125,8 @@ func (p *plan) updateWait(mr *moduleRollout, n *node, at int) (stopCause, string
 	repairs := false
 	if isBroken && !mr.isOnHold() {
 		clusterIsDown := mr.progress.serving == 0 && n.isReachable() && p.mayNeedPeers(mod.desired)
-		repairs = mr.canaryPassed() || clusterIsDown && !p.mayYetCatchUp(mod, n, at)
+		isInTurn := !mr.isEarly(n) || mr.rollout.RollbackOf != "" // a return to what has worked needs no trial
+		repairs = mr.canaryPassed() && isInTurn || clusterIsDown && !p.mayYetCatchUp(mod, n, at)
 	}
 	// A placement that is down loses nothing by a new list, and may need it to come up.
 	needsList := mr.isAutomatic() && !mr.isOnHold() && !n.needsBudget(at)
@@ -157,6 +158,8 @@ func (p *plan) updateWait(mr *moduleRollout, n *node, at int) (stopCause, string
 	switch {
 	case repairs || needsList:
 		return forRepair, ""
+	case mr.isEarly(n):
+		return cause, p.groupWait(mr, n)
 	case disturbsNeighbor && n.currentReport(at) == nil && !n.isStartReverted(pl): // a placement that has never been up could not fail the rollout
 		return cause, "waiting for it to start"
 	case mr.updateSlots() <= 0:
@@ -228,6 +231,8 @@ func (p *plan) newPlacementWait(mod *moduleState, n *node) string {
 		return ""
 	case n.input.Held:
 		return mod.holdReason()
+	case mod.isEarly(n) && p.changesWorkload(&mod.moduleRollout):
+		return p.groupWait(&mod.moduleRollout, n)
 	case mod.rollout.From.Version == 0: // the module's first rollout, which is paced below
 	case !n.isReachable() && p.changesWorkload(&mod.moduleRollout): // the revision may have failed by the time the node returns
 		return "its node is disconnected"

@@ -33,6 +33,8 @@ type WhatIf struct {
 	Restart         api.RestartMethod // for a factory reset: how the machine is restarted, or "" if it is not
 	Image           string            // for WhatIfReboot: the name of an image to reboot into
 	Patch           *api.Patch        // for WhatIfReboot: set if the nodes also install package updates
+	Order           []string          // for WhatIfReboot: see api.RebootRequest.Order
+	Groups          map[string]int    // the index of each node's group in Order, by ID; the control plane fills it in
 	Window          *api.WindowStatus // set if the change replaces the maintenance windows
 	Provider        string            // for WhatIfRevoke: the provider, or "" for all
 	MACs            []string          // for WhatIfUnserve: the MACs of the boot records to decommission
@@ -110,6 +112,7 @@ func Merge(all []WhatIf) (w WhatIf, err error) {
 		w.AbandonData = append(w.AbandonData, other.AbandonData...)
 		w.Unstoppable = append(w.Unstoppable, other.Unstoppable...)
 		w.Patch, w.Window = cmp.Or(w.Patch, other.Patch), cmp.Or(w.Window, other.Window)
+		w.Order = append(w.Order, other.Order...)
 		w.Undo = cmp.Or(w.Undo, other.Undo)
 		if w.Labels == nil && other.Labels != nil {
 			w.Labels = map[string]api.LabelChange{}
@@ -150,16 +153,7 @@ func Assume(in *Input, w WhatIf) error {
 	if w.IsZero() {
 		return nil
 	}
-	// Treat every health report as fresh. The planner would ask the agents to confirm an old report,
-	// and the preview assumes that they do.
-	in.Nodes = slices.Clone(in.Nodes)
-	for i := range in.Nodes {
-		if s := in.Nodes[i].Seen; s != nil {
-			fresh := *s
-			fresh.Age = 0
-			in.Nodes[i].Seen = &fresh
-		}
-	}
+	in.assumeFreshReports()
 	for _, m := range w.AddModules {
 		if err := in.assumeModule(m); err != nil {
 			return err
@@ -193,6 +187,19 @@ func Assume(in *Input, w WhatIf) error {
 		return api.Invalid("values", "cannot be combined with an event")
 	}
 	return in.assumeOnTargets(w)
+}
+
+// assumeFreshReports copies in.Nodes, and treats every health report as fresh. The planner would ask the agents to
+// confirm an old report, and a preview assumes that they do.
+func (in *Input) assumeFreshReports() {
+	in.Nodes = slices.Clone(in.Nodes)
+	for i := range in.Nodes {
+		if s := in.Nodes[i].Seen; s != nil {
+			fresh := *s
+			fresh.Age = 0
+			in.Nodes[i].Seen = &fresh
+		}
+	}
 }
 
 // assumeOnTargets applies the event, labels, values or hostname of w to its nodes and disks. It modifies

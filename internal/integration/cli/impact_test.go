@@ -28,6 +28,7 @@ func TestDisruptiveCommandsShowTheirImpact(t *testing.T) {
 		"machine uncordon", "auth operator rm", "image agent rm", "machine power identify", "machine power next-boot", "machine power on", "secret provider rm",
 		"disk encryption disable", "disk encryption enable", "disk encryption rotate", "admin recovery resume", "machine cancel-setup", "secret rm",
 		"auth token revoke", "webhook rm", "module start", "machine acknowledge", "admin clock confirm", "rollout budget set",
+		"boot policy set",
 		// The planner decides what follows from giving up a resource.
 		"machine config resolve",
 		// The machine is idle.

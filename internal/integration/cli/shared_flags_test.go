@@ -92,6 +92,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"rollout budget set":         "--max-unavailable 2",
 		"maintenance set":            `--window "mon 02:00 1h UTC" --patch host=web1`,
 		"admin blueprint set":        "1 --reason test",
+		"boot policy set":            "--allow-all",
 		"boot disable":               "web1",
 		"boot booter rm":             "dev",
 		"module claim release":       idOf("module claim add web1 --holder nomad", "claim_id") + " --force --reason test",

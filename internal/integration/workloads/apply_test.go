@@ -81,7 +81,7 @@ func TestLabelChangesNeedConfirmation(t *testing.T) {
 		}
 		Must[api.ImportedMachines](t)(s.At(StartTime, Ada).ImportMachines(ctx, api.MachineImport{Rows: row("web")}))
 		m := moduleAfter("web")
-		m.Place.Where = map[string]string{"role": "web"}
+		m.Place.Where = module.WithLabels(map[string]string{"role": "web"})
 		Must[api.ModuleVersion](t)(s.At(StartTime, Ada).AddModule(ctx, api.AddModuleRequest{Module: m}))
 
 		onlySecond := api.Configuration{Nodes: []api.NodeLabels{{Node: n[1], Labels: map[string]string{"a": "b"}}}}
@@ -97,7 +97,7 @@ func TestLabelChangesNeedConfirmation(t *testing.T) {
 				t.Errorf("%s: %v\n%s", route, err, diff)
 			}
 		}
-		if got := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, n[0])).Labels; !maps.Equal(got, m.Place.Where) {
+		if got := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, n[0])).Labels; !maps.Equal(got, map[string]string{"role": "web"}) {
 			t.Errorf("the labels became %v", got)
 		}
 		unlabel.Confirm = []string{"web"}

@@ -111,9 +111,9 @@ func TestModuleValidation(t *testing.T) {
 	}
 	// An invalid label selector could never match.
 	for want, place := range map[string]module.Rule{
-		`place.where: invalid label name "ROLE"`:      {EachNode: true, Where: map[string]string{"ROLE": "db"}},
-		"not a valid value of label role":             {EachNode: true, Where: map[string]string{"role": "a\x1b[31m"}},
-		`place.where_disk: invalid label name "a b"`:  {EachDisk: true, WhereDisk: map[string]string{"a b": "c"}},
+		`place.where: invalid label name "ROLE"`:      {EachNode: true, Where: module.WithLabels(map[string]string{"ROLE": "db"})},
+		"not a valid value of label role":             {EachNode: true, Where: module.WithLabels(map[string]string{"role": "a\x1b[31m"})},
+		`place.where_disk: invalid label name "a b"`:  {EachDisk: true, WhereDisk: module.WithLabels(map[string]string{"a b": "c"})},
 		`place.spread: invalid label name "ra\x1bck"`: {Replicas: 1, Spread: "ra\x1bck"},
 	} {
 		m := MotdModule("x")

@@ -25,7 +25,7 @@ func parseVersion(parts []string) (*module.Module, defect, error) {
 		case "replicas":
 			m.Place.Replicas = parseInt(value)
 		case groupLabel:
-			m.Place.Where = map[string]string{groupLabel: value}
+			m.Place.Where = module.WithLabels(map[string]string{groupLabel: value})
 		case "durable":
 			m.Requests.DurableMiB = 1024
 		case "file":

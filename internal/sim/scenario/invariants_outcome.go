@@ -122,8 +122,7 @@ func (c casualty) isDown() bool {
 		p := m.processes[c.p.placement]
 		return p != nil && slices.Contains(p.culprits, c.culprit)
 	}
-	group, isSelective := def.Place.Where[groupLabel]
-	isWanted := def.Place.EachNode && (!isSelective || m.labels()[groupLabel] == group)
+	isWanted := def.Place.EachNode && def.Place.Where.Matches(m.labels())
 	return isWanted && !slices.ContainsFunc(m.sortedProcesses(), func(p *process) bool { return p.module == c.p.module })
 }
 
