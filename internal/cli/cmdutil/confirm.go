@@ -46,7 +46,8 @@ type Change struct {
 	// HasImpact makes --dry-run show how Request would affect workloads, even if the command lacks
 	// trait.Disruptive.
 	HasImpact bool
-	// HasDiff makes --dry-run show the diff of Request, which it otherwise does only together with the impact.
+	// HasDiff makes --dry-run show the diff of Request, or say that there is none. Without it, a diff
+	// comes only together with the impact.
 	HasDiff bool
 	// DisturbsNothing skips the impact preview of a disruptive command, except in a dry run. A command
 	// sets it if this particular change cannot affect workloads.
@@ -269,13 +270,14 @@ func (a *App) PrintDryRun(c *cobra.Command, change Change) error {
 		Impact  *api.ImpactPreview `json:"impact,omitempty"`
 		Plan    *api.PlanPreview   `json:"plan,omitempty"`
 	}{DryRun: true, Action: change.Action, Warning: change.Warning}
-	if trait.Has(c, trait.Disruptive) || change.HasImpact {
-		p := a.PreviewChange(c.Context(), change)
-		result.Changes, result.Impact, result.Plan = p.changes, &p.Impact, p.plan
-	} else if change.HasDiff {
+	isUnchanged := false
+	if hasImpact := trait.Has(c, trait.Disruptive) || change.HasImpact; hasImpact || change.HasDiff {
 		p := a.PreviewChange(c.Context(), change)
 		result.Changes = p.changes
-		if p.failed {
+		isUnchanged = change.HasDiff && len(p.changes) == 0 && !p.failed
+		if hasImpact {
+			result.Impact, result.Plan = &p.Impact, p.plan
+		} else if p.failed {
 			a.Warn(a.Stderr, "the control plane did not return the diff")
 		}
 	}
@@ -285,6 +287,9 @@ func (a *App) PrintDryRun(c *cobra.Command, change Change) error {
 			a.Warn(w, "%s", change.Warning)
 		}
 		a.PrintChanges(w, result.Changes)
+		if isUnchanged {
+			fmt.Fprintln(w, "no changes")
+		}
 		if change.Details != nil {
 			change.Details(w)
 		}

@@ -90,7 +90,7 @@ func (l Labeler[T]) NewCommand(a *App, c *cobra.Command) *cobra.Command {
 			return err
 		}
 		subject := api.Count(len(change.IDs), strings.ToLower(l.Argument))
-		pending := Change{Action: "change the labels of " + subject}
+		pending := Change{Action: "change the labels of " + subject, HasDiff: true}
 		all, err := Perform(a, c, &pending, func(ctx context.Context) ([]T, error) {
 			change.Confirm = pending.Agreed.Modules
 			return l.Label(f, ctx, change)

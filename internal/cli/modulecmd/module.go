@@ -118,7 +118,7 @@ every placement is verified, and fails if the rollout does or the module is unhe
 			}
 			req := api.AddModuleRequest{Module: m, StoreOnly: storeOnly}
 			isNew := !slices.ContainsFunc(existing, func(old api.ModuleVersion) bool { return old.Name == m.Name })
-			change := cmdutil.Change{Action: "add a version of module " + m.Name, DisturbsNothing: storeOnly || isNew}
+			change := cmdutil.Change{Action: "add a version of module " + m.Name, DisturbsNothing: storeOnly || isNew, HasDiff: true}
 			v, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.ModuleVersion, error) {
 				req.Confirm = change.Agreed.Modules
 				v, err := f.AddModule(ctx, req)
@@ -297,7 +297,7 @@ After a rollback, selecting the version that was restored acknowledges it, so th
 			if err != nil {
 				return cmdutil.Usagef("VERSION: %v", err)
 			}
-			change := cmdutil.Change{Action: fmt.Sprintf("make version %d of module %s the desired one", version, args[0])}
+			change := cmdutil.Change{Action: fmt.Sprintf("make version %d of module %s the desired one", version, args[0]), HasDiff: true}
 			v, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.ModuleVersion, error) {
 				return f.SetDesiredVersion(ctx, args[0], version, change.Agreed.Modules...)
 			})

@@ -234,7 +234,8 @@ func (rr *rebootRollout) groupObstacle() (obstacle string) {
 		case entry.Step.Finished():
 			isProven = true
 		case entry.Step == api.RebootPending && rr.deferral(rr.findNode(entry.ID)) != "":
-			return "node " + entry.Title + " cannot take its turn: " + rr.deferral(rr.findNode(entry.ID)).Describe()
+			return "node " + entry.Title + " cannot take its turn: " + rr.deferral(rr.findNode(entry.ID)).Describe() +
+				"; bring it back, or end this rollout with muster rollout undo " + r.ID
 		case obstacle == "":
 			obstacle = "node " + entry.Title + " has yet to be verified"
 		}

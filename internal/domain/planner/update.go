@@ -136,7 +136,7 @@ func (p *plan) updatePaused(mr *moduleRollout, r placementRef) {
 	// If no running placement can try the revision first, do not wait for that. A version is tried even so,
 	// unless an operator has stopped all the module's virtual machines.
 	c := &mr.progress
-	mayUpdate := mr.canaryPassed() && !mr.isEarly(n) || c.lacksCanary()
+	mayUpdate := !mr.isEarly(n) && (mr.canaryPassed() || c.lacksCanary())
 	if mr.changesVersion() {
 		mayUpdate = mod.mayGetDesiredVersion(n) || c.stopped == c.total || p.revokesWithoutCanary(mod, pl)
 	}

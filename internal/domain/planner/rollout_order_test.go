@@ -1,0 +1,316 @@
+package planner_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
+)
+
+const stagingFirst = `,"rollout":{"order":["env=staging","env in (eu,asia)"],"batch":"100%"}`
+
+// stagedFleet returns a converged fleet that runs version 1 of appModule. The planner would take its nodes from
+// n1 to n5, but stagingFirst takes n5, then n3 and n4, and then n1 and n2.
+func stagedFleet(t *testing.T, config, fields string) *fleet {
+	f := newFleet(t)
+	f.budget = api.DefaultBudget
+	f.budget.MaxUnavailable = "100%"
+	for id, labels := range map[string]string{"n1": "", "n2": "env=us", "n3": "env=eu", "n4": "env=asia", "n5": "env=staging"} {
+		f.add(id, 0, labels)
+	}
+	f.secrets = map[string]int64{"token": 1}
+	f.converge()
+	if fields != "" {
+		f.want(appModule(1, config, fields))
+		f.converge()
+		f.expectRollout(api.RolloutCompleted)
+	}
+	return f
+}
+
+// expectWaves runs the fleet for some minutes, and compares the nodes on which the app starts or changes. Each
+// element of want names those of one plan.
+func (f *fleet) expectWaves(want ...string) {
+	f.t.Helper()
+	since := func(id string) int64 {
+		if pl := f.on("app", id); pl != nil {
+			return pl.Since
+		}
+		return 0
+	}
+	var got []string
+	for range 40 {
+		before := map[string]int64{}
+		for _, n := range f.nodes {
+			before[n.ID] = since(n.ID)
+		}
+		f.advance(5 * time.Second)
+		var wave []string
+		for _, n := range f.nodes {
+			if since(n.ID) > before[n.ID] {
+				wave = append(wave, n.ID)
+			}
+		}
+		if len(wave) > 0 {
+			got = append(got, strings.Join(wave, " "))
+		}
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		f.t.Fatalf("the change reached the nodes in another order (-want +got):\n%s\n%s", diff, f.lastReport())
+	}
+}
+
+// stagedChanges are the kinds of change that roll out to a module with the given template.
+var stagedChanges = map[string]struct {
+	config string
+	make   func(f *fleet, fields string)
+}{
+	"version": {"a", func(f *fleet, fields string) { f.want(appModule(2, "b", fields)) }},
+	"secret":  {"{{ secret_token }}", func(f *fleet, _ string) { f.secrets = map[string]int64{"token": 2} }},
+	"value": {"{{ values.workers }}", func(f *fleet, _ string) {
+		for i := range f.nodes {
+			f.nodes[i].Values = map[string]string{"workers": "8"}
+		}
+	}},
+}
+
+const stagedHosts = eachNode + stopsOnDrain + stagingFirst + `,"values":{"workers":"1"}`
+
+func TestOrderHoldsForEveryKindOfChange(t *testing.T) {
+	for name, change := range stagedChanges {
+		t.Run(name, func(t *testing.T) {
+			f := stagedFleet(t, change.config, stagedHosts)
+			change.make(f, stagedHosts)
+			f.expectWaves("n5", "n3 n4", "n1 n2")
+		})
+	}
+}
+
+func TestOrderWaitsForAbsentFirstGroup(t *testing.T) {
+	absences := map[string]struct {
+		set    func(f *fleet, isAbsent bool)
+		reason string
+	}{
+		"offline": {func(f *fleet, isAbsent bool) { f.node("n5").Disconnected = isAbsent }, "its node is disconnected"},
+		"paused":  {func(f *fleet, isAbsent bool) { f.node("n5").Paused = isAbsent }, "its node"},
+		"drained": {func(f *fleet, isAbsent bool) {
+			f.node("n5").Policy = api.PolicyInService
+			if isAbsent {
+				f.node("n5").Policy = api.PolicyQuiesce
+			}
+		}, "its node is"},
+	}
+	for kind, change := range stagedChanges {
+		for name, absence := range absences {
+			t.Run(kind+"/"+name, func(t *testing.T) {
+				f := stagedFleet(t, change.config, stagedHosts)
+				absence.set(f, true)
+				f.converge()
+				change.make(f, stagedHosts)
+				f.expectWaves()
+				f.expectReport("env=staging goes first, and the change cannot be tried on n5")
+				f.expectReport(absence.reason)
+
+				absence.set(f, false)
+				f.converge()
+				for _, r := range f.target.Rollouts {
+					if r.State != api.RolloutCompleted {
+						t.Errorf("after the node's return, the %s is %s, want it completed:\n%s", r.Title(), r.State, f.lastReport())
+					}
+				}
+			})
+		}
+	}
+}
+
+func TestOrderHoldsForFirstVersion(t *testing.T) {
+	f := stagedFleet(t, "", "")
+	f.want(appModule(1, "a", stagedHosts))
+	f.expectWaves("n5", "n3 n4", "n1 n2")
+}
+
+func TestOrderHoldsForUndoToVersionWithoutOrder(t *testing.T) {
+	f := stagedFleet(t, "a", eachNode+`,"rollout":{"batch":"100%"}`)
+	f.want(appModule(2, "b", eachNode+stagingFirst))
+	f.converge()
+	f.operate(lifecycle.UndoRollout, func(r api.Rollout) bool { return r.Module == "app" })
+	f.modules = afterRollbacks(f.modules, f.target, f.versions)
+	f.expectWaves("n5", "n3 n4", "n1 n2")
+	f.expectVersions("11111")
+}
+
+func TestFailureInFirstGroupReachesNoOtherNode(t *testing.T) {
+	f := stagedFleet(t, "a", stagedHosts)
+	f.want(appModule(2, "b", stagedHosts))
+	f.plan()
+	f.breakApp("n5")
+	for range 12 {
+		f.advance(time.Minute)
+		for _, id := range []string{"n1", "n2", "n3", "n4"} {
+			if got := f.on("app", id).Version; got != 1 {
+				t.Fatalf("%s has version %d, want 1", id, got)
+			}
+		}
+	}
+	f.expectVersions("11111")
+}
+
+func TestNewNodeOfLaterGroupGetsOldVersion(t *testing.T) {
+	f := stagedFleet(t, "a", stagedHosts)
+	f.node("n4").Disconnected = true
+	f.want(appModule(2, "b", stagedHosts))
+	f.converge()
+	f.add("n6", 0, "env=us")
+	f.converge()
+	f.expectVersions("112121")
+}
+
+func TestNodeLabeledOutOfGroupIsNotAwaited(t *testing.T) {
+	f := stagedFleet(t, "a", stagedHosts)
+	f.node("n4").Disconnected = true
+	f.want(appModule(2, "b", stagedHosts))
+	f.converge()
+	f.node("n4").Labels = nil
+	f.expectWaves("n1 n2")
+}
+
+func TestOrderHoldsForRemovalByNewRule(t *testing.T) {
+	f := stagedFleet(t, "a", eachNode+stagingFirst)
+	f.node("n5").Disconnected = true
+	f.want(appModule(2, "a", `"place":{"each_node":true,"where":"env in (eu,asia)"}`+stagingFirst))
+	f.converge()
+	f.expectOn("app", "n1", "n2", "n3", "n4", "n5")
+	f.node("n5").Disconnected = false
+	f.converge()
+	f.expectOn("app", "n3", "n4")
+}
+
+func TestSurgeStartsItsCanaryInFirstGroup(t *testing.T) {
+	const surges = `"place":{"replicas":5},"moves":"surge"` + stagingFirst
+	f := stagedFleet(t, "a", surges)
+	f.add("n0", 0, "env=us")
+	f.add("n6", 0, "env=staging")
+	f.converge()
+	f.want(appModule(2, "b", surges))
+	f.plan()
+	f.expectVersions("-111112")
+}
+
+func TestWhereTakesSelectors(t *testing.T) {
+	for where, want := range map[string][]string{
+		`"env in (eu,asia)"`:  {"n3", "n4"},
+		`"env notin (eu,us)"`: {"n1", "n4", "n5"},
+		`"env,env!=staging"`:  {"n2", "n3", "n4"},
+		`"!env"`:              {"n1"},
+		`"host in (n1,n5)"`:   {"n1", "n5"},
+		`{"env":"eu"}`:        {"n3"},
+		`{"host":"n1"}`:       nil, // the map form tests only labels
+	} {
+		t.Run(where, func(t *testing.T) {
+			f := stagedFleet(t, "", "")
+			f.want(appModule(1, "a", `"place":{"each_node":true,"where":`+where+`}`))
+			f.converge()
+			f.expectOn("app", want...)
+		})
+	}
+}
+
+func TestReviewNamesNewlyEmptyGroups(t *testing.T) {
+	for name, change := range map[string]func(f *fleet){
+		"selector is mistyped": func(f *fleet) { f.want(appModule(2, "a", eachNode+`,"rollout":{"order":["env=stagin"]}`)) },
+		"last node leaves":     func(f *fleet) { f.node("n5").Labels = nil },
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := stagedFleet(t, "a", eachNode+stagingFirst)
+			before := f.input()
+			change(f)
+			impacts := planner.ReviewChange(before, f.input()).Impacts
+			if len(impacts) != 1 || len(impacts[0].EmptyGroups) != 1 {
+				t.Errorf("ReviewChange found the impacts %v, want one with an empty group", impacts)
+			}
+		})
+	}
+}
+
+func TestReviewRefusesSelectorOnProperty(t *testing.T) {
+	f := stagedFleet(t, "a", eachNode)
+	before := f.input()
+	f.want(appModule(2, "a", `"place":{"each_node":true,"where":"os!=debian"}`))
+	obstacles := planner.ReviewChange(before, f.input()).Obstacles
+	if len(obstacles) != 1 || !strings.Contains(obstacles[0].Reason, "needs.os") {
+		t.Errorf("ReviewChange found the obstacles %v, want one that advises needs.os", obstacles)
+	}
+}
+
+// stagedUpgrade returns an upgrade of three nodes, of which n3 goes first.
+func stagedUpgrade(t *testing.T) upgrade {
+	u := newUpgrade(t, 3, eachNode)
+	u.budget.MaxUnavailable = "100%"
+	r := &u.target.Rollouts[len(u.target.Rollouts)-1]
+	r.Groups, r.Nodes[0].Group, r.Nodes[1].Group = []string{"env=staging"}, 1, 1
+	return u
+}
+
+func TestRebootsWaitForOfflineFirstGroup(t *testing.T) {
+	u := stagedUpgrade(t)
+	u.node("n3").Disconnected = true
+	u.expect(api.RolloutProgressing, "pending pending pending")
+	u.expectReport("env=staging goes first, and node n3 cannot take its turn: it is disconnected")
+	u.node("n3").Disconnected = false
+	u.expect(api.RolloutProgressing, "pending pending rebooting")
+	u.boot("n3", newImage)
+	u.expect(api.RolloutProgressing, "rebooting rebooting done")
+}
+
+func TestRebootsWaitIfFirstGroupWasSkipped(t *testing.T) {
+	u := stagedUpgrade(t)
+	u.node("n3").Policy = api.PolicyGracefulRemove
+	u.expect(api.RolloutProgressing, "pending pending skipped")
+	u.expectReport("none of its nodes was verified")
+}
+
+func TestLabelPreviewBlamesNoOtherRollout(t *testing.T) {
+	color := planner.WhatIf{Nodes: []string{"n1"}, Labels: map[string]api.LabelChange{"n1": {Set: map[string]string{"color": "blue"}}}}
+	for name, start := range map[string]func(f *fleet){
+		"update":        func(f *fleet) { f.want(appModule(2, "b", eachNode+stagingFirst)) },
+		"paused update": func(f *fleet) { f.want(appModule(2, "b", eachNode+stagingFirst)); f.plan(); f.pauseRollouts() },
+		"new module":    func(f *fleet) { f.want(strings.ReplaceAll(appModule(1, "b", eachNode+stagingFirst), "app", "other")) },
+		"removal":       func(f *fleet) { f.want(appModule(2, "a", `"place":{"each_node":true,"where":"env=eu"}`+stagingFirst)) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := stagedFleet(t, "a", eachNode+stagingFirst)
+			start(f)
+			f.plan()
+			d, err := planner.PreviewChange(f.input(), color)
+			if err != nil {
+				t.Fatalf("PreviewChange: %v", err)
+			}
+			if diff := cmp.Diff(api.ImpactPreview{}, d.Impact); diff != "" {
+				t.Errorf("a label that nothing uses has an impact (-want +got):\n%s", diff)
+			}
+		})
+	}
+}
+
+func TestLabelPreviewShowsItsOwnEffectDuringRollout(t *testing.T) {
+	f := stagedFleet(t, "", "")
+	f.node("n1").Labels = map[string]string{"env": "us"}
+	f.want(appModule(1, "{{ node.labels.env }}", eachNode+stagingFirst))
+	f.converge()
+	f.want(appModule(2, "b {{ node.labels.env }}", eachNode+stagingFirst))
+	f.plan()
+	w := planner.WhatIf{Nodes: []string{"n1"}, Labels: map[string]api.LabelChange{"n1": {Set: map[string]string{"env": "moon"}}}}
+	d, err := planner.PreviewChange(f.input(), w)
+	if err != nil {
+		t.Fatalf("PreviewChange: %v", err)
+	}
+	if got := d.Impact.Modules; len(got) != 1 || !slices.Equal(got[0].Effect.Restarts, []string{"n1"}) {
+		t.Errorf("the preview has the impacts %v, want a restart on n1", got)
+	}
+}

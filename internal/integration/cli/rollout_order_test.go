@@ -1,0 +1,123 @@
+package cli_test
+
+import (
+	"strings"
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+func TestStagingHowTo(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 3)
+	page := clitest.ReadPage(t, "how-to/roll-out-to-staging-first.md")
+	definition := page.Blocks("yaml")[0]
+	f.WriteFile("limits.yaml", definition)
+	for _, step := range clitest.ConsoleSteps(page) {
+		if strings.HasSuffix(step.Command, "limits.yaml --dry-run") {
+			f.WriteFile("limits.yaml", strings.Replace(definition, "8192", "65536", 1))
+		}
+		if strings.Contains(step.Command, "rollout diff") {
+			f.Eventually("rollout status limits", `web1.* stays at version 1: env=staging goes first, and the change cannot be tried on web3`)
+			f.Succeed("rollout status limits", `0/3 updated`)
+		}
+		f.Type(step)
+	}
+}
+
+// startStaged returns a fleet of two nodes, of which web2 is the staging server.
+func startStaged(t *testing.T) *clitest.Fleet {
+	f := clitest.StartNodes(t, 2)
+	f.Succeed("machine label web2 env=staging")
+	return f
+}
+
+func TestOrderThatMatchesNoNodeIsSaidAtOnce(t *testing.T) {
+	t.Parallel()
+	f := startStaged(t)
+	module := func(group string) string {
+		return f.WriteFile("motd.yaml", "module: motd\nplace: {each_node: true}\nrollout: {order: ["+group+"]}\n"+
+			"resources: [{file: {path: /etc/motd, content: hi}}]\n")
+	}
+	f.Expect(cmdutil.ExitFailed, "", "module add "+module("env=stagin"), "no placement that matches env=stagin", "nothing was changed")
+	f.Succeed("module add " + module("env=staging") + clitest.Wait)
+	f.Expect(cmdutil.ExitFailed, "", "machine label web2 env-", "no placement that matches env=staging", "nothing was changed")
+	for _, command := range []string{
+		"machine patch web1 --order env=staging",
+		"machine reboot web1 --order env=staging",
+		`maintenance set --window "mon 02:00 1h UTC" --patch host=web1 --order env=staging`,
+	} {
+		f.Expect(cmdutil.ExitConflict, "", command+" --dry-run", `the group "env=staging" of the order has none`)
+	}
+}
+
+func TestRebootWaitsForPausedStaging(t *testing.T) {
+	t.Parallel()
+	f := startStaged(t)
+	f.Succeed("machine reboot web1 web2 --order env=staging --dry-run", "web2 will go first")
+	f.Succeed("machine config pause web2 --for 1h --reason test")
+	f.Succeed("machine reboot web1 web2 --order env=staging")
+	id := f.LatestRollout().ID
+	f.Eventually("rollout status "+id, `web1.* cannot reboot yet: env=staging goes first, and node web2.* its configuration is paused`)
+	f.Succeed("machine config resume web2")
+	f.Succeed("rollout status " + id + clitest.Wait)
+	d, err := f.Client().Rollout(t.Context(), id)
+	if err != nil {
+		t.Fatalf("Rollout: %v", err)
+	}
+	staging, production := d.Nodes[0], d.Nodes[1]
+	if !strings.HasPrefix(staging.Title, "web2") || !staging.StepAt.Before(production.StepAt) {
+		t.Errorf("%s finished at %v and %s at %v, want web2 first", staging.Title, staging.StepAt, production.Title, production.StepAt)
+	}
+}
+
+func TestWhereTakesSelectorsOfCLI(t *testing.T) {
+	t.Parallel()
+	f := startStaged(t)
+	f.Succeed("module add " + f.ModuleFile("motd", `each_node: true, where: "env notin (staging,test)"`) + clitest.Wait)
+	if got := f.Succeed("module placements"); !strings.Contains(got, "web1") || strings.Contains(got, "web2") {
+		t.Errorf("the placements are:\n%swant one on web1 only", got)
+	}
+	f.Succeed("export", `where: env notin \(staging,test\)`)
+	f.Succeed("module add "+f.ModuleFile("issue", `each_node: true, where: "evn!=staging"`), `no machine has the label "evn"`)
+	f.Expect(cmdutil.ExitUsage, "", "module add --dry-run "+f.ModuleFile("news", `each_node: true, where: "os!=debian"`), "needs.os")
+}
+
+func TestDryRunsShowTheirDiff(t *testing.T) {
+	t.Parallel()
+	f := startStaged(t)
+	module := func(line string) string {
+		return f.WriteFile("motd.yaml", "module: motd\nplace: {each_node: true}\nvalues: {name: x}\n"+
+			`resources: [{file: {path: /etc/motd, template: "{{ values.name }}\n`+line+`\nlast\n"}}]`)
+	}
+	declaration := func(line string) string {
+		return f.WriteFile("own.yaml", `resources: [{file: {path: /etc/own, content: "first\n`+line+`\nlast\n"}}]`)
+	}
+	f.Succeed("module add " + module("one") + clitest.Wait)
+	f.Succeed("module add " + module("two") + clitest.Wait)
+	f.Succeed("machine config set web1 " + declaration("one") + clitest.Wait)
+	f.Succeed("machine config set web1 "+declaration("two")+" --dry-run", `content:\n +- one\n +\+ two\n`)
+	const backToOne = `template:\n +- two\n +\+ one\n`
+	for command, want := range map[string]string{
+		"module add " + module("two"):                 `no changes`,
+		"module use motd 1":                           backToOne,
+		"rollout undo motd":                           backToOne,
+		"module rm motd":                              `- module motd\n`,
+		"machine label web2 env=prod":                 `~ machine web2\n +~ labels.env: staging → prod\n`,
+		"machine label web1 web2 color=red":           `(?s)~ machine web1\n +\+ labels.color: red\n.*~ machine web2`,
+		"machine set web1 --note spare":               `\+ note: spare\n`,
+		"disk label SIM00001-1 class=fast":            `\+ labels.class: fast\n`,
+		"rollout budget set --max-unavailable 2":      `~ budget\n +~ max_unavailable: 10% → 2\n`,
+		`maintenance set --window "mon 02:00 1h UTC"`: `\+ windows: mon 02:00`,
+		"boot policy set --auto-enroll=false":         `~ boot_policy\n +~ auto_enroll: true → false\ndry run`,
+		"machine expunge web1":                        `powers it off|cuts the power`,
+	} {
+		t.Log(f.Succeed(command+" --dry-run", want))
+	}
+	f.Succeed("rollout diff motd", `template:\n +- one\n +\+ two\n`)
+
+	f.Succeed("machine config set web2 " + f.WriteFile("values.yaml", "values: {name: other}\nresources: []\n") + clitest.Wait)
+	f.Succeed("rollout diff motd", `~ node web2\n +. values.name: .*other\n`)
+	f.Succeed("rollout undo motd --dry-run", `~ node web2\n +. values.name: other`)
+}
