@@ -54,7 +54,7 @@ var (
 		ID: "renew-claim", Summary: "Renew the caller's claim",
 	}
 	OpReleaseClaim = &Operation{
-		Route: "POST /v1/claims/{id}/release", Actions: []Action{ActClaim},
+		Route: "POST /v1/claims/{id}/release", Actions: []Action{ActClaim}, DryRun: true,
 		ID: "release-claim", Summary: "Release the caller's claim",
 	}
 	OpBreakClaim = &Operation{

@@ -62,7 +62,7 @@ var (
 		ID: "get-declaration", Summary: "Get a node's declaration, with secrets replaced by hashes",
 	}
 	OpResolveConflict = &Operation{
-		Route: "POST /v1/nodes/{id}/resolve", Actions: []Action{ActDeclare},
+		Route: "POST /v1/nodes/{id}/resolve", Actions: []Action{ActDeclare}, DryRun: true,
 		ID: "resolve-conflict",
 		Summary: "Decide whether an adopted resource is changed to match its declaration or left as it is, or give up a resource; " +
 			"vouching that a workload has stopped also needs the permission to expunge",

@@ -65,7 +65,7 @@ var (
 		ID: "list-firmware-minimums", Summary: "List minimum firmware versions",
 	}
 	OpSetFirmwareMinimum = &Operation{
-		Route: "PUT /v1/firmware-minimums", Actions: []Action{ActPolicyChange},
+		Route: "PUT /v1/firmware-minimums", Actions: []Action{ActPolicyChange}, DryRun: true,
 		ID: "set-firmware-minimum", Summary: "Set the version below which a part's firmware causes a warning",
 	}
 	OpRemoveFirmwareMinimum = &Operation{

@@ -35,7 +35,7 @@ var (
 		Params:     Params{"allowed": `json:"allowed"`},
 	}
 	OpRotateMasterKey = &Operation{
-		Route: "POST /v1/master-key/rotate", Actions: []Action{ActMasterKey},
+		Route: "POST /v1/master-key/rotate", Actions: []Action{ActMasterKey}, DryRun: true,
 		ID: "rotate-master-key", Summary: "Replace the master key on every running musterd replica",
 		Timeout: time.Hour, // a rotation encrypts every stored secret and declaration anew
 	}

@@ -42,10 +42,7 @@ func firmwareSet(a *cmdutil.App) *cobra.Command {
 					map[string]string{"vendor": args[0], "part": m.Part}, "minimum firmware for %s removed", part)
 			}
 			change := cmdutil.Change{Action: "set the minimum firmware for " + part + " to " + m.Version, Harmless: true}
-			if err := a.ConfirmChange(c, change); err != nil {
-				return err
-			}
-			m, err := f.SetFirmwareMinimum(c.Context(), m)
+			m, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.FirmwareMinimum, error) { return f.SetFirmwareMinimum(ctx, m) })
 			if err != nil {
 				return err
 			}

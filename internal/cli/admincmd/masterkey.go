@@ -86,10 +86,7 @@ file master.key.`,
 				Action:  "rotate the master key",
 				Warning: "Your copies of master.key become useless; take a backup afterwards.",
 			}
-			if err := a.ConfirmChange(c, change); err != nil {
-				return err
-			}
-			return cmdutil.Show(a, printMasterKey)(f.RotateMasterKey(c.Context()))
+			return cmdutil.Show(a, printMasterKey)(cmdutil.Perform(a, c, &change, f.RotateMasterKey))
 		}),
 	}
 }

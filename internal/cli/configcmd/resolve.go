@@ -55,10 +55,7 @@ If it must not run twice, its replacement then starts, so the command asks first
 				return giveUp(c, a, f, n, r)
 			}
 			change := cmdutil.Change{Action: fmt.Sprintf("%s %s on %s", resolution, ref, n.Name()), Harmless: true}
-			if err := a.ConfirmChange(c, change); err != nil {
-				return err
-			}
-			d, err := f.ResolveConflict(c.Context(), n.ID, r)
+			d, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.NodeDeclaration, error) { return f.ResolveConflict(ctx, n.ID, r) })
 			if err != nil {
 				return err
 			}
@@ -86,10 +83,7 @@ func giveUp(c *cobra.Command, a *cmdutil.App, f cmdutil.Fleet, n api.Node, r api
 		Warning:  explain.GiveUpWarning,
 		Harmless: !r.Stopped,
 	}
-	if err := a.ConfirmChange(c, change); err != nil {
-		return err
-	}
-	d, err := f.ResolveConflict(c.Context(), n.ID, r)
+	d, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.NodeDeclaration, error) { return f.ResolveConflict(ctx, n.ID, r) })
 	if err != nil {
 		return err
 	}

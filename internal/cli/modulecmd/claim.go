@@ -276,10 +276,8 @@ and a reason, which the holder can see.`,
 				change := cmdutil.Change{Action: "force claim " + id + " to end", Warning: "the claim's holder may lose its workloads"}
 				return show(cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Claim, error) { return f.BreakClaim(ctx, id, b) }))
 			}
-			if err := a.ConfirmChange(c, cmdutil.Change{Action: "release claim " + id, Harmless: true}); err != nil {
-				return err
-			}
-			return show(f.ReleaseClaim(c.Context(), id))
+			change := cmdutil.Change{Action: "release claim " + id, Harmless: true}
+			return show(cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Claim, error) { return f.ReleaseClaim(ctx, id) }))
 		}),
 	}
 	c.Flags().BoolVar(&force, "force", false, "end a claim that someone else holds")

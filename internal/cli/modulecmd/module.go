@@ -68,7 +68,7 @@ command fails; to try it again, use "muster module use".
 machine. docs/reference/declarations.md lists the fields of each kind of resource.
 
 "place" takes one of each_node: true, each_disk: true, replicas: N (with spread: LABEL
-and minimum: M) or pinned: [NODE-ID, ...]. Add where: {LABEL: VALUE} to filter nodes.
+and minimum: M) or pinned: [NODE-ID, ...]. Add where: "SELECTOR" to filter nodes.
 With ports: {from: N, to: M}, each placement is assigned its own port, available as
 {{ placement.port }}.
 

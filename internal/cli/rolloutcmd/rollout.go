@@ -34,9 +34,9 @@ data. Any other rollout that fails halts. A correction replaces the rollout that
 ROLLOUT is a rollout's ID, a prefix of it, the short ID that "muster rollout ls" shows, or
 a module's name. The name selects the unfinished rollout of the module's version, or else
 its rollout that is halted or paused, one that is unfinished, or the latest.`,
-		find.FirstArgument(a, find.Module, rolloutLs(a)), rolloutPlan(a), budgetCmd(a),
+		find.FirstArgument(a, find.Module, rolloutLs(a)), budgetCmd(a),
 		named(rolloutStatus(a)), named(rolloutDiff(a)), named(rolloutPause(a)), named(rolloutResume(a)), named(rolloutUndo(a)))
-	return a.Complete(c, completeRollouts, "ROLLOUT")
+	return a.Complete(cmdutil.WithRare(c, rolloutPlan(a)), completeRollouts, "ROLLOUT")
 }
 
 func rolloutLs(a *cmdutil.App) *cobra.Command {

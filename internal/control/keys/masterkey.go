@@ -72,6 +72,9 @@ func (op Operations) RotateMasterKey(ctx context.Context) (none api.MasterKeySta
 			return none, err
 		}
 	}
+	if api.IsDryRun(ctx) {
+		return none, api.ErrDryRun
+	}
 	if _, err := op.Reencrypt(ctx, op.Now, op.by); err != nil {
 		return none, err
 	}
@@ -85,6 +88,9 @@ func (op Operations) switchToNewKey(ctx context.Context) error {
 			"use musterd rotate-master-key")
 	}
 
+	if api.IsDryRun(ctx) { // what follows writes key files, which no transaction could take back
+		return api.ErrDryRun
+	}
 	if err := op.waitForRevocations(ctx); err != nil {
 		return err
 	}

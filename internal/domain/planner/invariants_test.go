@@ -220,7 +220,7 @@ func verifyNodes(t tester, in planner.Input, parent, b *api.Blueprint) {
 			if !may {
 				t.Errorf("%s is new on %s, which is %s, %s, %s", p.Name, n.ID, x.Registration, x.Policy, x.State)
 			}
-			if !m.Place.Where.Matches(x.Labels) {
+			if !m.Place.Where.MatchesNode(x.Labels, x.Hostname, x.Serial) {
 				t.Errorf("%s is new on %s, whose labels are %v", p.Name, n.ID, x.Labels)
 			}
 			for _, id := range []string{p.Disk, p.Transient} {

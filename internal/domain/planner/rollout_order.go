@@ -78,11 +78,11 @@ func (p *plan) advanceGroups(mr *moduleRollout) {
 		if obstacle != "" {
 			return
 		}
-		kind := groupVerified
 		if isEmpty {
-			kind = groupEmpty
+			p.reportDone(about, groupEmpty, describeRollout(r), r.Groups[r.Group])
+		} else {
+			p.reportDone(about, groupVerified, describeRollout(r), r.Groups[r.Group])
 		}
-		p.reportDone(about, kind, describeRollout(r), r.Groups[r.Group])
 		r.Group++
 		p.rolloutsChanged = true
 	}
@@ -117,6 +117,9 @@ func (p *plan) inspectGroup(mr *moduleRollout) (obstacle string, isEmpty bool) {
 			obstacle = fmt.Sprintf("%s on %s has yet to be verified", pl.Name, n.title())
 		}
 	}
+	if mod.desired.Place.Replicas > 0 && isEmpty {
+		return p.absentHost(mr, isMember), true
+	}
 	// Replicas can run anywhere, but any other module has to be tried on each node that it selects.
 	if !mr.changesVersion() || mod.desired.Place.Replicas > 0 || !p.changesWorkload(mr) {
 		return obstacle, isEmpty
@@ -137,6 +140,25 @@ func (p *plan) inspectGroup(mr *moduleRollout) (obstacle string, isEmpty bool) {
 	return obstacle, isEmpty
 }
 
+// absentHost describes a node of a group without replicas that is away, or returns "". The group may be empty only
+// because its replica has left that node. Labels and values belong to other nodes, so they do not wait for it.
+func (p *plan) absentHost(mr *moduleRollout, isMember func(*node) bool) string {
+	isForAll := mr.changesVersion() || mr.changesSecret()
+	if !isForAll || mr.rollout.RollbackOf != "" || !p.changesWorkload(mr) {
+		return ""
+	}
+	for i := range p.nodes {
+		switch n := &p.nodes[i]; {
+		case !isMember(n) || !selectsNode(mr.mod.desired, n.input):
+		case n.input.Policy == api.PolicyQuiesce:
+			return describeAbsent(n, "its node is "+describePolicy(n.input.Policy))
+		case n.input.Disconnected:
+			return describeAbsent(n, "its node is disconnected")
+		}
+	}
+	return ""
+}
+
 // describeAbsent says why a group cannot be verified on node n, and how an operator gets past that.
 func describeAbsent(n *node, reason string) string {
 	return fmt.Sprintf("the change cannot be tried on %s: %s; bring the node back, or label it out of the group", n.title(), reason)
@@ -145,25 +167,25 @@ func describeAbsent(n *node, reason string) string {
 // holdsUpGroup reports whether the later groups have to wait for placement pl, on node n.
 func (p *plan) holdsUpGroup(mr *moduleRollout, n *node, pl *api.BlueprintPlacement) bool {
 	m := mr.mod.desired
+	isUnverified := pl.Unverified != nil && !mr.isVerifyingOther(pl)
 	switch {
 	case mr.changesVersion() && !n.isSelected(pl, m):
 		return m.Copies() == 0 // its removal is the change, whereas a replica or a guest moves on to another node
-	case !p.changesWorkload(mr):
-		return false
 	case mr.isAutomatic():
 		// A list often changes because a node has failed, and the other nodes need it all the more then.
 		if !pl.Declared() || p.deferReason(mr, n, pl) != "" {
 			return false
 		}
-		return !mr.isUpdated(pl) && !mr.hasChanged(pl) || pl.Unverified != nil && p.isJudged(mr, n, pl)
+		isUntouched := !mr.isUpdated(pl) && !mr.hasChanged(pl)
+		return isUntouched || pl.Unverified != nil && p.isJudged(mr, n, pl)
 	case !mr.isUpdated(pl):
 		return true
-	case mr.rollout.RollbackOf != "":
-		// A placement that the undone change never reached has nothing to prove, even if it is stopped.
-		return pl.Unverified != nil && !mr.isVerifyingOther(pl)
+	case mr.rollout.RollbackOf != "" || !p.changesWorkload(mr):
+		// The workload is known to work, so a placement that already has it has nothing to prove, even if it is stopped.
+		return isUnverified
 	}
 	// A stop ends a placement's verification without a verdict.
-	return pl.IsSuspended() || pl.Unverified != nil && !mr.isVerifyingOther(pl)
+	return pl.IsSuspended() || isUnverified
 }
 
 // expectsPlacement reports whether module m, which has no replicas, belongs on node n, now or once the node is back.

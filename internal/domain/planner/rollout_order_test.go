@@ -202,6 +202,18 @@ func TestSurgeStartsItsCanaryInFirstGroup(t *testing.T) {
 	f.expectVersions("-111112")
 }
 
+func TestOrderWaitsIfDrainHasMovedReplicaOutOfFirstGroup(t *testing.T) {
+	const replicas = `"place":{"replicas":5}` + stagingFirst
+	f := stagedFleet(t, "a", replicas)
+	f.add("n6", 0, "env=us")
+	f.node("n5").Policy = api.PolicyQuiesce
+	f.converge()
+	f.want(appModule(2, "b", replicas))
+	f.converge()
+	f.expectVersions("1111-1")
+	f.expectReport("env=staging goes first, and the change cannot be tried on n5")
+}
+
 func TestWhereTakesSelectors(t *testing.T) {
 	for where, want := range map[string][]string{
 		`"env in (eu,asia)"`:  {"n3", "n4"},

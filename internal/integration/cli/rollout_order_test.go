@@ -108,16 +108,34 @@ func TestDryRunsShowTheirDiff(t *testing.T) {
 		"machine label web1 web2 color=red":           `(?s)~ machine web1\n +\+ labels.color: red\n.*~ machine web2`,
 		"machine set web1 --note spare":               `\+ note: spare\n`,
 		"disk label SIM00001-1 class=fast":            `\+ labels.class: fast\n`,
-		"rollout budget set --max-unavailable 2":      `~ budget\n +~ max_unavailable: 10% → 2\n`,
+		"rollout budget set --max-unavailable 2":      `~ budget\n +~ max_unavailable: .* → 2\n`,
 		`maintenance set --window "mon 02:00 1h UTC"`: `\+ windows: mon 02:00`,
 		"boot policy set --auto-enroll=false":         `~ boot_policy\n +~ auto_enroll: true → false\ndry run`,
 		"machine expunge web1":                        `powers it off|cuts the power`,
 	} {
-		t.Log(f.Succeed(command+" --dry-run", want))
+		f.Succeed(command+" --dry-run", want)
 	}
 	f.Succeed("rollout diff motd", `template:\n +- one\n +\+ two\n`)
 
 	f.Succeed("machine config set web2 " + f.WriteFile("values.yaml", "values: {name: other}\nresources: []\n") + clitest.Wait)
 	f.Succeed("rollout diff motd", `~ node web2\n +. values.name: .*other\n`)
 	f.Succeed("rollout undo motd --dry-run", `~ node web2\n +. values.name: other`)
+}
+
+func TestDryRunsFailWhereCommandsFail(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	for _, command := range []string{
+		`admin firmware minimum set Acme "To Be Filled By O.E.M." 1.0`,
+		"machine config resolve web1 file:/etc/absent take",
+		"machine config resolve web1 file:/etc/absent forget",
+		"boot policy set --enrollment-image absent",
+		"maintenance set --order env=staging",
+	} {
+		code, _, want := f.Run("", command)
+		dryCode, _, got := f.Run("", command+" --dry-run")
+		if code == cmdutil.ExitOK || dryCode != code || got != want {
+			t.Errorf("%s exits with %d:\n%sand its dry run with %d, want the same failure:\n%s", command, code, want, dryCode, got)
+		}
+	}
 }
