@@ -212,6 +212,7 @@ type document struct {
 var reviewedFields = []string{
 	"node_ids", "image", "deadline_seconds", "force", "reason", "confirm", "old", "new", "cancel", "all", "packages", "ignore_windows",
 	"conditions", "duration_seconds", "no_reboot", "give_up", "remove", "accept_differences",
+	"order", // it only sorts node_ids
 }
 
 var placeholder = regexp.MustCompile(`\{\w+\}`)
