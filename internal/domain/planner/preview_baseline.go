@@ -41,15 +41,21 @@ func (c *change) namesPlacement(pl *api.BlueprintPlacement) bool {
 // happensAnyway reports whether pl would meet the given fate without the change too.
 func (c *change) happensAnyway(pl *api.BlueprintPlacement, f fate) bool {
 	isUpdate := f == fateRestarts || f == fateChanges
-	if c.namesPlacement(pl) || f == fateStays || !isUpdate && !c.editsOnly() {
+	if c.namesPlacement(pl) || f == fateStays {
 		return false
+	}
+	if !isUpdate && !c.editsOnly() {
+		return false // an event such as a drain is the cause of what stops or leaves
 	}
 	with, remains := c.outcome[pl.ID]
 	without, remainsAnyway := c.withoutChange().outcome[pl.ID]
 	if !remains || !remainsAnyway {
 		return remains == remainsAnyway
 	}
-	if isUpdate && without.Since == pl.Since || c.editsOnly() && c.restartedByChange(with.node)[pl.ID] {
+	if isUpdate && without.Since == pl.Since {
+		return false
+	}
+	if c.editsOnly() && c.restartedByChange(with.node)[pl.ID] {
 		return false
 	}
 	hasSameInputs := maps.Equal(with.Inputs, without.Inputs) && maps.Equal(with.Secrets, without.Secrets)

@@ -38,7 +38,10 @@ func (mr *moduleRollout) groupOf(n *node) int {
 // holdsBackGroups reports whether some group has yet to get its turn. A revocation waits for no group.
 func (mr *moduleRollout) holdsBackGroups() bool {
 	r := mr.rollout
-	return mr.isRollingOut() && r.Group < len(r.Groups) && !r.Forced && !r.Revokes
+	if !mr.isRollingOut() || r.Forced || r.Revokes {
+		return false
+	}
+	return r.Group < len(r.Groups)
 }
 
 // isEarly reports whether node n belongs to a group whose turn has not come.

@@ -126,7 +126,8 @@ func (p *plan) updateWait(mr *moduleRollout, n *node, at int) (stopCause, string
 	if isBroken && !mr.isOnHold() {
 		clusterIsDown := mr.progress.serving == 0 && n.isReachable() && p.mayNeedPeers(mod.desired)
 		isInTurn := !mr.isEarly(n) || mr.rollout.RollbackOf != "" // a return to what has worked needs no trial
-		repairs = mr.canaryPassed() && isInTurn || clusterIsDown && !p.mayYetCatchUp(mod, n, at)
+		isProven := mr.canaryPassed() && isInTurn
+		repairs = isProven || clusterIsDown && !p.mayYetCatchUp(mod, n, at)
 	}
 	// A placement that is down loses nothing by a new list, and may need it to come up.
 	needsList := mr.isAutomatic() && !mr.isOnHold() && !n.needsBudget(at)
