@@ -239,8 +239,8 @@ func (i Impact) IsHarmful() bool {
 	risksLastCopy := e.LastCopy || e.CopiesUnchecked
 	harmsData := givesUpData || risksLastCopy
 	strainsBudget := e.Interrupted > 0 || i.BlockingMinimum > 0
-	skipsGroup := len(i.EmptyGroups) > 0
-	return removesWork || harmsData || strainsBudget || skipsGroup
+	risksRollout := strainsBudget || len(i.EmptyGroups) > 0
+	return removesWork || harmsData || risksRollout
 }
 
 // String describes the impact in one sentence.
