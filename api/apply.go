@@ -86,6 +86,7 @@ type MaintenanceConfiguration struct {
 	Windows       []string `json:"windows,omitzero"`
 	PatchSelector *string  `json:"patch_selector,omitempty"`
 	PatchNoReboot *bool    `json:"patch_no_reboot,omitempty"`
+	PatchOrder    []string `json:"patch_order,omitzero"`
 }
 
 // An ApplyRequest is a configuration and the options for applying it.

@@ -46,6 +46,9 @@ type Change struct {
 	// HasImpact makes --dry-run show how Request would affect workloads, even if the command lacks
 	// trait.Disruptive.
 	HasImpact bool
+	// HasDiff makes --dry-run show the diff of Request, or say that there is none. Without it, a diff
+	// comes only together with the impact.
+	HasDiff bool
 	// DisturbsNothing skips the impact preview of a disruptive command, except in a dry run. A command
 	// sets it if this particular change cannot affect workloads.
 	DisturbsNothing bool
@@ -263,17 +266,29 @@ func (a *App) PrintDryRun(c *cobra.Command, change Change) error {
 		DryRun  bool               `json:"dry_run"`
 		Action  string             `json:"action"`
 		Warning string             `json:"warning,omitempty"`
+		Changes []api.ObjectChange `json:"changes,omitempty"`
 		Impact  *api.ImpactPreview `json:"impact,omitempty"`
 		Plan    *api.PlanPreview   `json:"plan,omitempty"`
 	}{DryRun: true, Action: change.Action, Warning: change.Warning}
-	if trait.Has(c, trait.Disruptive) || change.HasImpact {
+	isUnchanged := false
+	if hasImpact := trait.Has(c, trait.Disruptive) || change.HasImpact; hasImpact || change.HasDiff {
 		p := a.PreviewChange(c.Context(), change)
-		result.Impact, result.Plan = &p.Impact, p.plan
+		result.Changes = p.changes
+		isUnchanged = change.HasDiff && len(p.changes) == 0 && !p.failed
+		if hasImpact {
+			result.Impact, result.Plan = &p.Impact, p.plan
+		} else if p.failed {
+			a.Warn(a.Stderr, "the control plane did not return the diff")
+		}
 	}
 	err := a.PrintResult(result, func(w io.Writer) {
 		fmt.Fprintf(w, "would %s\n", display.Clean(change.Action))
 		if change.Warning != "" {
 			a.Warn(w, "%s", change.Warning)
+		}
+		a.PrintChanges(w, result.Changes)
+		if isUnchanged {
+			fmt.Fprintln(w, "no changes")
 		}
 		if change.Details != nil {
 			change.Details(w)

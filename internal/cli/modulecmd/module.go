@@ -68,7 +68,7 @@ command fails; to try it again, use "muster module use".
 machine. docs/reference/declarations.md lists the fields of each kind of resource.
 
 "place" takes one of each_node: true, each_disk: true, replicas: N (with spread: LABEL
-and minimum: M) or pinned: [NODE-ID, ...]. Add where: {LABEL: VALUE} to filter nodes.
+and minimum: M) or pinned: [NODE-ID, ...]. Add where: "SELECTOR" to filter nodes.
 With ports: {from: N, to: M}, each placement is assigned its own port, available as
 {{ placement.port }}.
 
@@ -119,7 +119,7 @@ every placement is verified, and fails if the rollout does or the module is unhe
 			}
 			req := api.AddModuleRequest{Module: m, StoreOnly: storeOnly}
 			isNew := !slices.ContainsFunc(existing, func(old api.ModuleVersion) bool { return old.Name == m.Name })
-			change := cmdutil.Change{Action: "add a version of module " + m.Name, DisturbsNothing: storeOnly || isNew}
+			change := cmdutil.Change{Action: "add a version of module " + m.Name, DisturbsNothing: storeOnly || isNew, HasDiff: true}
 			v, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.ModuleVersion, error) {
 				req.Confirm = change.Agreed.Modules
 				v, err := f.AddModule(ctx, req)
@@ -321,7 +321,7 @@ After a rollback, selecting the version that was restored acknowledges it, so th
 			if err != nil {
 				return cmdutil.Usagef("VERSION: %v", err)
 			}
-			change := cmdutil.Change{Action: fmt.Sprintf("make version %d of module %s the desired one", version, args[0])}
+			change := cmdutil.Change{Action: fmt.Sprintf("make version %d of module %s the desired one", version, args[0]), HasDiff: true}
 			v, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.ModuleVersion, error) {
 				return f.SetDesiredVersion(ctx, args[0], version, change.Agreed.Modules...)
 			})

@@ -152,10 +152,10 @@ func (a *application) listHiddenFields(before, after map[objectKey]object) (hidd
 			continue
 		}
 		isGiven := map[string]bool{}
-		for _, f := range fielddiff.Compare(nil, comparableForm(given[key])) {
+		for _, f := range fielddiff.Compare(nil, given[key]) {
 			isGiven[f.Field] = true
 		}
-		for _, f := range fielddiff.Compare(nil, comparableForm(before[key].value)) {
+		for _, f := range fielddiff.Compare(nil, before[key].value) {
 			// Of a webhook's URL, only the origin is left.
 			isWebhook := strings.HasPrefix(f.Field, "on_expunge[") && strings.HasSuffix(f.Field, "].webhook")
 			isHidden := isWebhook || strings.HasSuffix(f.To, resource.Hidden)

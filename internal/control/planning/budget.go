@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"reflect"
+	"slices"
 	"time"
 	_ "time/tzdata" // musterd may run where the system has no time zones
 
@@ -56,6 +57,7 @@ func (op Operations) SetBudget(ctx context.Context, c api.BudgetChange) (b api.B
 		}
 		// Record the updates that the caller has not confirmed, so that a dry run can show their impact.
 		turns := recurringTurns(patch)
+		turns.Order = b.PatchOrder
 		turns.Window = new(windowStatus(b.Windows, t.Now))
 		core.Assume(ctx, turns)
 		return api.UnconfirmedPatch(*patch)
@@ -82,6 +84,12 @@ func (s *Service) ChangeBudget(t *store.Tx, c api.BudgetChange) (b api.Budget, p
 			return b, nil, api.Invalid("windows", "%.70q is not a time zone; use an IANA name, such as Europe/Berlin or UTC", w.TimeZone)
 		}
 	}
+	t.ShowChange(store.DiffBudget, "", budgetForDiff(prev), budgetForDiff(b))
+	if b.PatchSelector != prev.PatchSelector || !slices.Equal(b.PatchOrder, prev.PatchOrder) {
+		if err := checkPatchOrder(t, b); err != nil {
+			return b, nil, err
+		}
+	}
 	dueFrom, patch, err := s.reschedulePatch(t, b)
 	if err != nil {
 		return b, nil, err
@@ -95,6 +103,14 @@ func (s *Service) ChangeBudget(t *store.Tx, c api.BudgetChange) (b api.Budget, p
 	}
 	_, err = t.Audit(ActionSetBudget, "budget/fleet", db.Detail{"from": prev, "to": b})
 	return b, patch, err
+}
+
+// budgetForDiff returns b with its maintenance windows as one text, in the form in which an operator writes them.
+func budgetForDiff(b api.Budget) any {
+	return struct {
+		api.Budget
+		Windows string `json:"windows,omitempty"`
+	}{b, b.Windows.String()}
 }
 
 // Budget returns the disruption budget with its current use. If the recurring package update was missed
