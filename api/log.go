@@ -70,6 +70,9 @@ type LogQuery struct {
 	Since     time.Time // by the node's clock; zero means no limit
 	Tail      int       // number of past lines; 0 means DefaultLogTail
 	Follow    bool
+	// PreviousBoot selects the journal of the boot before the current one. It needs an agent with
+	// PreviousBootCapability, and a journal that is kept on a disk.
+	PreviousBoot bool
 }
 
 // Validate returns a CodeInvalid problem if q is invalid.
@@ -77,6 +80,10 @@ func (q LogQuery) Validate() error {
 	switch {
 	case q.Unit != "" && q.Container != "":
 		return Invalid("container", "cannot be combined with unit")
+	case q.PreviousBoot && q.Container != "":
+		return Invalid("previous_boot", "cannot be combined with container, whose log is not divided into boots")
+	case q.PreviousBoot && q.Follow:
+		return Invalid("previous_boot", "cannot be combined with follow, because that boot has ended")
 	case q.Unit != "" && !q.Sources()[0].HasLog():
 		return Invalid("unit", "%.80q is not the name of a systemd unit", q.Unit)
 	case q.Container != "" && !q.Sources()[0].HasLog():
@@ -145,6 +152,8 @@ type LogRequest struct {
 	Since   time.Time      `json:"since,omitzero"`
 	Tail    int            `json:"tail"` // 0 means no past lines
 	Follow  bool           `json:"follow,omitempty"`
+	// PreviousBoot is as in LogQuery.
+	PreviousBoot bool `json:"previous_boot,omitempty"`
 	// Console asks for the serial console of the guest with this name, instead of a log. Ticket then
 	// authorizes access to consoles.
 	Console string `json:"console,omitempty"`

@@ -1,6 +1,10 @@
 package api
 
-import "time"
+import (
+	"time"
+
+	"muster.internal/api/resource"
+)
 
 // A MachineView summarizes the records that muster has about one server: its hardware identity
 // (Machine), registration, boot records, node, and row in an imported inventory (ExpectedMachine).
@@ -30,6 +34,7 @@ type MachineView struct {
 	Vendor  string `json:"vendor,omitempty"`
 	Product string `json:"product,omitempty"`
 	HardwareSummary
+	Firmware FirmwareVersions `json:"firmware,omitzero"`
 	// Labels are the node's labels or, if the server is not a node, the labels that its setup would
 	// offer. Rack is the value of the label RackLabel.
 	Rack   string            `json:"rack,omitempty"`
@@ -52,6 +57,8 @@ type MachineView struct {
 	Kernel          string `json:"kernel,omitempty"`
 	SecurityUpdates *int   `json:"security_update_count,omitempty"`
 	NeedsReboot     bool   `json:"needs_reboot,omitempty"`
+	// Drift is nil unless the server is a node whose agent has reported on its configuration.
+	Drift *Drift `json:"drift,omitempty"`
 
 	Note string `json:"note,omitempty"`
 	// BMC is the address of the server's BMC. Power is the power state that the BMC last reported,
@@ -98,6 +105,22 @@ type HardwareSummary struct {
 	MemoryMiB int64 `json:"memory_mib,omitempty"`
 	DiskCount int   `json:"disk_count,omitempty"`
 	DiskBytes int64 `json:"disk_bytes,omitempty"`
+}
+
+// FirmwareVersions holds the versions of the firmware in a machine's newest inventory. The lists are
+// sorted, and have each version once.
+type FirmwareVersions struct {
+	BIOS  string   `json:"bios,omitempty"`
+	BMC   string   `json:"bmc,omitempty"`
+	NICs  []string `json:"nics,omitempty"`
+	Disks []string `json:"disks,omitempty"`
+}
+
+// Drift says what was changed on a node outside muster.
+type Drift struct {
+	// Resources lists up to 20 resources that differ from their declarations, or that the agent has
+	// corrected within the last day. It is empty if there are none.
+	Resources []resource.Ref `json:"resources" nullable:"false"`
 }
 
 // A BootSummary is the state of a boot record.

@@ -217,6 +217,7 @@ func Operations() []*Operation {
 		OpPowerStates,
 		OpMachinePower,
 		OpReadPower,
+		OpBMCLog,
 		OpRequestPower,
 		OpProbeBMC,
 		OpConfirmBMC,

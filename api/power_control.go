@@ -23,6 +23,10 @@ type PowerService interface {
 	// 10 seconds for the answer. It returns the last observation instead if that is only seconds
 	// old, or if the BMC is busy or failing.
 	ReadPower(ctx context.Context, machine string) (MachinePower, error)
+	// BMCLog reads the newest entries of the BMC's event log, at most MaxBMCLogEntries, oldest first. Their
+	// times are by the BMC's clock, and zero if it was not set. The error is CodeConflict if the machine has
+	// no BMC, or the BMC fails.
+	BMCLog(ctx context.Context, machine string) (LogBatch, error)
 	// RequestPower queues an action for all the machines or for none. The outcome appears in
 	// each machine's Operation.
 	RequestPower(ctx context.Context, r PowerRequest) (RequestedPower, error)
@@ -55,6 +59,11 @@ var (
 		Route: "GET /v1/power/{id}/reading", Actions: []Action{ActMachineRead},
 		ID: "read-power", Summary: "Have a machine's BMC read, and get its power state; waits up to 10 seconds",
 	}
+	OpBMCLog = &Operation{
+		Route: "GET /v1/power/{id}/log", Actions: []Action{ActLogRead},
+		ID: "get-bmc-log", Summary: "Read the newest entries of the event log of a machine's BMC",
+		Timeout: LongTimeout,
+	}
 	OpRequestPower = &Operation{
 		Route: "POST /v1/power", Actions: []Action{ActPower}, DryRun: true,
 		ID: "request-power", Summary: "Queue a power action for machines; each machine's operation shows the outcome",
@@ -81,6 +90,9 @@ var (
 		Status: 202,
 	}
 )
+
+// MaxBMCLogEntries is the most entries that PowerService.BMCLog returns.
+const MaxBMCLogEntries = 100
 
 // Ownership says whether muster may power and erase a machine.
 type Ownership string

@@ -115,13 +115,24 @@ func (a Attributes) get(key string) string {
 // Matches reports whether an object satisfies every term.
 func (s Selector) Matches(a Attributes) bool {
 	for _, t := range s {
-		value := a.get(t.key)
-		hasValue := value != "" && (t.values == nil || slices.Contains(t.values, value))
-		if hasValue == t.negated {
+		if t.isAmong(a.get(t.key)) == t.negated {
 			return false // a plain term needs the value, and a negated term needs its absence
 		}
 	}
 	return true
+}
+
+// valueSeparator separates the values of a property that has several, such as "firmware".
+const valueSeparator = "\n"
+
+// isAmong reports whether a label or property has one of the values that t names, or any value if t names none.
+func (t selectorTerm) isAmong(values string) bool {
+	for value := range strings.SplitSeq(values, valueSeparator) {
+		if value != "" && (t.values == nil || slices.Contains(t.values, value)) {
+			return true
+		}
+	}
+	return false
 }
 
 // Mentions reports whether any term of s tests one of the given keys.

@@ -3,6 +3,7 @@ package api
 import (
 	"maps"
 	"slices"
+	"strings"
 
 	"muster.internal/api/resource"
 )
@@ -14,7 +15,7 @@ var (
 	// MachineSelectorKeys are the properties in MachineView.Attributes.
 	MachineSelectorKeys = SelectorKeys{
 		Noun:  "machine",
-		Texts: []string{"image", "model", "vendor", "os", "os_version", "kernel"},
+		Texts: []string{"image", "model", "vendor", "os", "os_version", "kernel", "bios_version", "bmc_version", anyFirmwareKey},
 		Names: []string{"host", "serial"},
 		States: map[string][]string{
 			"policy":           Strings(NodePolicies),
@@ -26,6 +27,7 @@ var (
 			"expunged":         {"yes", "no"},
 			"security_updates": {"yes", "no", "unknown"},
 			"reboot_needed":    {"yes", "no", "unknown"},
+			"drift":            {"yes", "no"},
 		},
 	}
 	// DiskSelectorKeys are the properties in NodeDisk.Attributes.
@@ -40,6 +42,10 @@ var (
 	})
 )
 
+// anyFirmwareKey matches the firmware version of any part of a machine. Disks and boot records do not inherit
+// it, because it would seem to select the disks that have a version, and select all disks of their machines.
+const anyFirmwareKey = "firmware"
+
 // with returns the keys of a kind of object that belongs to a machine: the machine's keys k,
 // combined with the object's own keys.
 func (k SelectorKeys) with(own SelectorKeys) SelectorKeys {
@@ -47,7 +53,7 @@ func (k SelectorKeys) with(own SelectorKeys) SelectorKeys {
 	maps.Copy(states, own.States)
 	return SelectorKeys{
 		Noun:   k.Noun + " or " + own.Noun,
-		Texts:  k.Texts,
+		Texts:  slices.DeleteFunc(slices.Clone(k.Texts), func(key string) bool { return key == anyFirmwareKey }),
 		Names:  slices.Concat(k.Names, own.Names),
 		States: states,
 	}
@@ -89,6 +95,17 @@ func (v *MachineView) Attributes(software func() *SoftwareSummary) Attributes {
 			return string(v.EnrolledBy)
 		case "expunged":
 			return resource.YesNo(v.Expunged)
+		case "bios_version":
+			return v.Firmware.BIOS
+		case "bmc_version":
+			return v.Firmware.BMC
+		case anyFirmwareKey:
+			f := v.Firmware
+			return strings.Join(slices.Concat([]string{f.BIOS, f.BMC}, f.NICs, f.Disks), valueSeparator)
+		case "drift":
+			if v.Drift != nil {
+				return resource.YesNo(len(v.Drift.Resources) > 0)
+			}
 		case "os", "os_version", "kernel", "security_updates", "reboot_needed":
 			if s := software(); s != nil {
 				return s.Property(key)
@@ -116,6 +133,8 @@ func (d NodeDisk) Attributes(machine Attributes) Attributes {
 				return "member"
 			}
 			return ""
+		case anyFirmwareKey:
+			return machine.Labels[key]
 		}
 		return machine.get(key)
 	}}
@@ -139,6 +158,8 @@ func (r BootRecord) Attributes(machine Attributes) Attributes {
 				return ""
 			}
 			return r.AssignedImage.Name
+		case anyFirmwareKey:
+			return machine.Labels[key]
 		}
 		return machine.get(key)
 	}}

@@ -248,6 +248,7 @@ const (
 	AttentionAutomaticUpdates   AttentionKind = "automatic_updates"
 	AttentionImageOutdated      AttentionKind = "image_outdated"
 	AttentionRebootNeeded       AttentionKind = "reboot_needed"
+	AttentionUnrequestedReboot  AttentionKind = "unrequested_reboot"
 	AttentionLabelsLost         AttentionKind = "labels_lost"
 	AttentionAgentRolledBack    AttentionKind = "agent_rolled_back"
 	AttentionBehind             AttentionKind = "control_plane_behind"
@@ -290,7 +291,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionRecurringDrift, AttentionLabelsLost, AttentionSecurityUpdates, AttentionUpdatesUnknown, AttentionNoSecuritySource,
 	AttentionAutomaticUpdates, AttentionRebootNeeded, AttentionImageOutdated, AttentionAwaitingApproval,
 	AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
-	AttentionConfigPaused, AttentionGuestStopped, AttentionJobSlow, AttentionHardwareDiffers,
+	AttentionConfigPaused, AttentionGuestStopped, AttentionJobSlow, AttentionUnrequestedReboot, AttentionHardwareDiffers,
 }
 
 // Severity returns the severity of the items of this kind.
@@ -303,7 +304,8 @@ func (k AttentionKind) Severity() Severity {
 		AttentionStorageFull, AttentionModuleDown:
 		return SeverityCritical
 	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending,
-		AttentionDataLeftBehind, AttentionConfigPaused, AttentionGuestStopped, AttentionJobSlow, AttentionHardwareDiffers:
+		AttentionDataLeftBehind, AttentionConfigPaused, AttentionGuestStopped, AttentionJobSlow, AttentionHardwareDiffers,
+		AttentionUnrequestedReboot:
 		return SeverityInfo
 	}
 	return SeverityWarning

@@ -61,3 +61,6 @@ const MinCapability = 14
 
 // OrdersCapability is the first Capability of agents that take an Order.
 const OrdersCapability = 15
+
+// PreviousBootCapability is the first Capability of agents that honor LogRequest.PreviousBoot.
+const PreviousBootCapability = 15

@@ -25,7 +25,7 @@ var errLogComplete = errors.New("the log is complete")
 // streamLogs passes each batch of log lines to f, and returns nil once the log is complete.
 func (c *Client) streamLogs(ctx context.Context, k call, q api.LogQuery, f func(api.LogBatch) error) error {
 	k = k.withQuery("unit", q.Unit).withQuery("container", q.Container).
-		withQuery("since", q.Since).withQuery("tail", q.Tail).withQuery("follow", q.Follow)
+		withQuery("since", q.Since).withQuery("tail", q.Tail).withQuery("follow", q.Follow).withQuery("previous_boot", q.PreviousBoot)
 	err := c.stream(ctx, k, func(kind, _ string, data []byte) error {
 		switch kind {
 		case "complete":

@@ -1150,6 +1150,12 @@ func (c *Client) ReadPower(ctx context.Context, machine string) (api.MachinePowe
 	return fetch[api.MachinePower](ctx, c, k)
 }
 
+// BMCLog implements [api.PowerService].
+func (c *Client) BMCLog(ctx context.Context, machine string) (api.LogBatch, error) {
+	k := newCall(api.OpBMCLog).withPath("id", machine)
+	return fetch[api.LogBatch](ctx, c, k)
+}
+
 // RequestPower implements [api.PowerService].
 func (c *Client) RequestPower(ctx context.Context, r api.PowerRequest) (api.RequestedPower, error) {
 	k := newCall(api.OpRequestPower).withBody(r)

@@ -43,6 +43,9 @@ boot, mode                         its boot record's state and mode
 method, expunged                   how it enrolled, and whether it was expunged (yes or no)
 image, os, os_version, kernel      what it runs
 security_updates, reboot_needed    yes, no or unknown
+bios_version, bmc_version          the versions that "machine inventory" shows
+firmware                           the version of its BIOS, its BMC, or any NIC or disk; not for disks or boot records
+drift                              yes if a resource was changed outside muster, until a day after its correction; or no
 
 The same keys select a machine's disks and boot records, as in "disk ls -l host=web1".
 These are then the disk's or the record's own:

@@ -9,14 +9,16 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 )
 
 func bootLimits(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
-		Use:     "limits",
-		Short:   "Show the quotas on unapproved records and their usage",
-		Example: `  muster boot limits`,
+		Use:         "limits",
+		Short:       "Show the quotas on unapproved records and their usage",
+		Example:     `  muster boot limits`,
+		Annotations: trait.Set(trait.Watchable),
 		RunE: cmdutil.List[api.DiscoveryQuota]{
 			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.DiscoveryQuota, error) {
 				u, err := f.BootUsage(ctx)

@@ -31,6 +31,8 @@ type App struct {
 	completions map[completionKey]cobra.CompletionFunc
 	stages      *stageReporter
 	helpErr     error // set when help was requested for an unknown command
+
+	hasPrintedList bool // a List has been printed as CSV or as names
 }
 
 // Configure prepares the tree of commands below root for Execute. It adds the global flags, and
@@ -80,7 +82,7 @@ func (a *App) Execute(ctx context.Context, root *cobra.Command, args []string) i
 			return err
 		}
 		started = true
-		a.Color = a.Color && !a.printsBareList()
+		a.Color = a.Color && !a.PrintsBareList()
 		return nil
 	}
 	cmd, err := root.ExecuteContextC(ctx)

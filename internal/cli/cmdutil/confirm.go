@@ -150,7 +150,7 @@ func (a *App) Confirm(c *cobra.Command, change Change) (agreed Confirmation, err
 	}
 
 	err = a.showImpactAndAsk(c, change, func(preview *changePreview) (err error) {
-		if err := a.confirmSelection(ctx); err != nil {
+		if err := a.ConfirmSelection(ctx); err != nil {
 			return err
 		}
 		// If change.Gated is not empty, confirmImpacts asks the user below, so a yes-or-no prompt here would
@@ -166,7 +166,7 @@ func (a *App) Confirm(c *cobra.Command, change Change) (agreed Confirmation, err
 			deletesRoots = slices.ContainsFunc(preview.Impact.Nodes, func(n api.NodeImpact) bool { return len(n.Leftovers.Roots) > 0 })
 		}
 		// Ask about the workloads and files that would not survive a reboot, unless there are several targets, for
-		// which confirmSelection has already asked.
+		// which ConfirmSelection has already asked.
 		asksForLosses := (len(agreed.GiveUp) > 0 || deletesRoots) && a.Flags.Selection == nil
 		// Ask before overriding the disruption budget, unless the command has a prompt of its own.
 		asksForOverride := change.overridesBudget(preview) && !trait.Has(c, trait.Prompting)
@@ -193,7 +193,7 @@ func (a *App) promptForChange(c *cobra.Command, change Change) (string, error) {
 		}
 		return a.ConfirmSerial(c.Context(), *change.Hardware, change.Warning)
 	case a.Flags.Selection != nil:
-		return "", nil // confirmSelection has asked about all targets at once.
+		return "", nil // ConfirmSelection has asked about all targets at once.
 	}
 	question := strings.ToUpper(change.Action[:1]) + change.Action[1:] + "? [y/N] "
 	answer, err := a.Prompt(c.Context(), change.Warning, display.Clean(question))

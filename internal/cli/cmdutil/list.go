@@ -55,6 +55,9 @@ func (l List[T]) Print(a *App, items []T) error {
 func (l List[T]) PrintTable(a *App, w io.Writer, items []T) {
 	header := slices.Concat(l.Columns, l.Wide)
 	notes := a.Stderr // Notes must not mix with output that a script parses.
+	if a.PrintsBareList() {
+		w, a.hasPrintedList = a.Stdout, true // see PrintResult
+	}
 	switch {
 	case a.Output == "csv":
 		a.printCSV(w, header, Rows(items, l.Row))
@@ -80,6 +83,15 @@ func (l List[T]) PrintTable(a *App, w io.Writer, items []T) {
 	}
 }
 
+// PrintList is like App.PrintSection for the one table of a result that --output csv and name print.
+func (a *App) PrintList(w io.Writer, header []string, rows [][]any) {
+	if !a.PrintsBareList() {
+		a.PrintSection(w, header, rows)
+		return
+	}
+	List[[]any]{Columns: header, Row: func(row []any) []any { return row }}.PrintTable(a, w, rows)
+}
+
 func (l List[T]) name(a *App, item T) Styled {
 	if l.Name != nil {
 		return Plain(l.Name(item))
@@ -87,8 +99,8 @@ func (l List[T]) name(a *App, item T) Styled {
 	return a.Cell(l.Row(item)[0])
 }
 
-// printsBareList reports whether the output format is name or csv, which only list commands support.
-func (a *App) printsBareList() bool { return a.Output == "name" || a.Output == "csv" }
+// PrintsBareList reports whether the output format is name or csv, which only list commands support.
+func (a *App) PrintsBareList() bool { return a.Output == "name" || a.Output == "csv" }
 
 // printCSV prints rows for a spreadsheet. It ignores write errors, because App.Execute reports any
 // failure to write to standard output.

@@ -261,7 +261,11 @@ func (a *App) formatLogEntry(l api.LogLine) string {
 	if l.Truncated {
 		message += a.Colorize(Dim, " [truncated]")
 	}
-	return fmt.Sprintf("%s  %s: %s", a.Colorize(Dim, l.Time.UTC().Format(time.DateTime)), l.Source, message)
+	at := l.Time.UTC().Format(time.DateTime)
+	if l.Time.IsZero() {
+		at = fmt.Sprintf("%-*s", len(at), "(time unknown)")
+	}
+	return fmt.Sprintf("%s  %s: %s", a.Colorize(Dim, at), l.Source, message)
 }
 
 // PrintLogExcerpt prints the last log lines of a failed resource or an unhealthy

@@ -32,12 +32,24 @@ func (o *errWriter) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// PrintResult prints v as JSON or YAML if --output asks for that, and otherwise calls printText.
+// PrintResult prints v as JSON or YAML if --output asks for that, and otherwise calls printText. With
+// --output csv or name, only the List that printText prints reaches standard output, and the text around
+// it goes to standard error. It is then an error if there is no such list.
 func (a *App) PrintResult(v any, printText func(w io.Writer)) error {
 	if a.Structured() {
 		return a.WriteStructured(a.Stdout, v)
 	}
-	printText(a.Stdout)
+	if !a.PrintsBareList() {
+		printText(a.Stdout)
+		return nil
+	}
+	var text strings.Builder
+	a.hasPrintedList = false
+	printText(&text)
+	if !a.hasPrintedList {
+		return Usagef("--output %s applies only to lists, and these arguments show one object; use --output json", a.Output)
+	}
+	fmt.Fprint(a.Stderr, text.String())
 	return nil
 }
 

@@ -2,6 +2,7 @@ package cmdutil
 
 import (
 	"os"
+	"os/exec"
 
 	"golang.org/x/sys/windows"
 )
@@ -17,3 +18,6 @@ func enableEscapeSequences(console *os.File) bool {
 
 // LeaveSudoUsersHome does nothing on Windows.
 func LeaveSudoUsersHome() {}
+
+// DetachFromTerminal does nothing on Windows.
+func DetachFromTerminal(*exec.Cmd) {}

@@ -113,6 +113,9 @@ func (a *App) WithTargets(c *cobra.Command, placeholder string, find Finder, sin
 		if err != nil {
 			return err
 		}
+		if isReport(c) {
+			a.Flags.Selection.asks = false
+		}
 		ctx := c.Context()
 		return a.forEachSelected(c, placeholder, ts, func(t Target) error {
 			c.SetContext(context.WithValue(ctx, targetKey{}, t.ID))
@@ -121,6 +124,12 @@ func (a *App) WithTargets(c *cobra.Command, placeholder string, find Finder, sin
 		})
 	}
 	return c
+}
+
+// isReport reports whether c only displays data. With --now, a report first makes the nodes act.
+func isReport(c *cobra.Command) bool {
+	now, _ := c.Flags().GetBool("now") // false if there is no such flag
+	return trait.Has(c, trait.ReadOnly) && !now
 }
 
 // targetKey is the context key for the ID of the target that a command is currently running for.
@@ -188,7 +197,7 @@ type selection struct {
 	size      int
 	named     bool // the user gave the targets' names, rather than a selector
 	asks      bool // the user must type the number of targets to confirm them
-	confirmed bool // confirmSelection has succeeded, and does not ask again
+	confirmed bool // ConfirmSelection has succeeded, and does not ask again
 	Paced     bool // the command waits for each target although --wait was not given
 	// Collecting is set while the command is run for each target only to learn what it would change.
 	// App.Confirm then appends the change to the field changes, and stops the command.
@@ -206,8 +215,8 @@ func (a *App) ListSelection(ts []Target) {
 	a.Flags.Selection = &selection{size: len(ts), asks: true}
 }
 
-// confirmSelection asks the operator once to type the number of targets, unless --yes was given.
-func (a *App) confirmSelection(ctx context.Context) error {
+// ConfirmSelection asks the operator once to type the number of targets, unless --yes was given.
+func (a *App) ConfirmSelection(ctx context.Context) error {
 	s := a.Flags.Selection
 	if s == nil || s.confirmed {
 		return nil
@@ -256,7 +265,7 @@ func (a *App) forEachSelected(c *cobra.Command, placeholder string, ts []Target,
 	if trait.Has(c, trait.Disruptive) {
 		ts, err = run.confirmTogether(c, ts, do)
 	} else {
-		err = a.confirmSelection(c.Context())
+		err = a.ConfirmSelection(c.Context())
 	}
 	if err != nil {
 		return err
@@ -343,7 +352,7 @@ func (r *targetRun) confirmTogether(c *cobra.Command, ts []Target, do func(Targe
 		if whole.Warning != "" && !r.Flags.Yes {
 			r.Warn(r.Stderr, "%s", whole.Warning)
 		}
-		if err := r.confirmSelection(c.Context()); err != nil {
+		if err := r.ConfirmSelection(c.Context()); err != nil {
 			return err
 		}
 		if !r.Flags.Yes {

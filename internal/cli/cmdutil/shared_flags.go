@@ -83,7 +83,7 @@ func (a *App) validateSharedFlags(c *cobra.Command) error {
 	hasSelector := c.Flags().Changed("selector")
 	needsSerialFlag := s.Yes && trait.Has(c, trait.SerialRequired)
 	switch {
-	case a.printsBareList() && !trait.Has(c, trait.Watchable):
+	case a.PrintsBareList() && !trait.Has(c, trait.Watchable):
 		return Usagef("--output %s applies only to lists", a.Output)
 	case s.timeout != 0 && !s.Wait && !isPacedByDefault(c):
 		return Usagef("--timeout requires --wait")

@@ -30,7 +30,7 @@ lists what differs on that machine, and what could not be checked.`,
 		Example: `  muster machine compare
   muster machine compare r2-n07
   muster machine compare r2-n07 --all`,
-		Annotations: trait.Set(trait.ReadOnly),
+		Annotations: trait.Set(trait.ReadOnly | trait.Watchable),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			if len(args) == 0 && all {
 				return cmdutil.Usagef("--all requires MACHINE")
@@ -55,16 +55,13 @@ lists what differs on that machine, and what could not be checked.`,
 }
 
 func printModelComparisons(a *cmdutil.App, w io.Writer, models []api.ModelComparison) {
-	if len(models) == 0 {
-		fmt.Fprintln(w, "no machine has reported its hardware")
-		return
-	}
-	var rows [][]any
-	for _, m := range models {
-		rows = append(rows, []any{cmp.Or(m.Model, "(unknown)"), m.Nodes, m.Waiting,
-			display.ModelVerdict(m), display.Unread(m)})
-	}
-	a.PrintTable(w, []string{"MODEL", "NODES", "WAITING", "RESULT", "NOT REPORTED"}, rows)
+	cmdutil.List[api.ModelComparison]{
+		Columns: []string{"MODEL", "NODES", "WAITING", "RESULT", "NOT REPORTED"},
+		Row: func(m api.ModelComparison) []any {
+			return []any{cmp.Or(m.Model, "(unknown)"), m.Nodes, m.Waiting, display.ModelVerdict(m), display.Unread(m)}
+		},
+		Empty: "no machine has reported its hardware",
+	}.PrintTable(a, w, models)
 	if slices.ContainsFunc(models, func(m api.ModelComparison) bool { return m.Model == "" }) {
 		fmt.Fprintln(w, "(unknown) counts the machines that could not be compared; name one to see why")
 	}
@@ -110,7 +107,7 @@ func printMachineComparison(a *cmdutil.App, w io.Writer, m api.MachineComparison
 	}
 	a.PrintFields(w, "machine", m.Name, "model", m.Model, "compared with", api.Count(m.Peers, "machine"),
 		"properties", strings.Join(summary, ", "))
-	a.PrintSection(w, []string{"PROPERTY", "VALUE", "USUAL", "VERDICT", "NOTE"}, rows)
+	a.PrintList(w, []string{"PROPERTY", "VALUE", "USUAL", "VERDICT", "NOTE"}, rows)
 	if m.Unchecked != "" {
 		a.Warn(w, "the machine is unchecked: %s", m.Unchecked)
 	}

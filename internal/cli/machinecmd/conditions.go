@@ -50,6 +50,13 @@ stays: muster never drains or expunges a machine by itself.`,
 			if err != nil {
 				return err
 			}
+			if a.PrintsBareList() {
+				var all []api.MachineCondition
+				for _, found := range m.Conditions {
+					all = append(all, api.MachineCondition{ServerUUID: uuid, Machine: args[0], Condition: found})
+				}
+				return printFleetConditions(a, all)
+			}
 			return a.PrintResult(m, func(w io.Writer) { printMachineConditions(a, w, m) })
 		}),
 	}

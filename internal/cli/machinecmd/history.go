@@ -63,10 +63,13 @@ removed. Once entries are archived, only the changes of state remain.`,
 				history = history[:limit]
 			}
 			slices.Reverse(history)
+			if slices.ContainsFunc(history, func(e api.HistoryEntry) bool { return e.Action == audit.ActionUnrequestedReboot }) {
+				defer fmt.Fprintf(a.Stderr, "to explain the latest reboot, run muster machine logs %s with --previous or --bmc\n", args[0])
+			}
 			return cmdutil.List[api.HistoryEntry]{
 				Columns: []string{"TIME (UTC)", "EVENT"},
 				Row: func(e api.HistoryEntry) []any {
-					return []any{e.At.UTC().Format(time.DateTime), formatHistoryEntry(e, filter.All)}
+					return []any{e.At.UTC().Format(time.DateTime), formatHistoryEntry(a, e, filter.All)}
 				},
 			}.Print(a, history)
 		}),
@@ -95,7 +98,7 @@ func describePolicyChange(ctx context.Context, f api.Fleet, m api.MachineView) s
 
 // formatHistoryEntry returns the EVENT cell for e, wrapped so that the table fits cmdutil.TableWidth.
 // If withState is set, the cell also has the state of the machine's registration.
-func formatHistoryEntry(e api.HistoryEntry, withState bool) cmdutil.Styled {
+func formatHistoryEntry(a *cmdutil.App, e api.HistoryEntry, withState bool) cmdutil.Styled {
 	const width = cmdutil.TableWidth - len(time.DateTime) - 2 // without the time column and its padding
 	parts := []string{e.Text}
 	if e.Rollout != "" {
@@ -103,6 +106,9 @@ func formatHistoryEntry(e api.HistoryEntry, withState bool) cmdutil.Styled {
 	}
 	if note := audit.StateNote(e); withState && note != "" {
 		parts = append(parts, "("+note+")")
+	}
+	if a.PrintsBareList() {
+		return cmdutil.Plain(strings.Join(parts, " "))
 	}
 	return cmdutil.Styled(text.WrapSoft(display.Clean(strings.Join(parts, " ")), width))
 }

@@ -47,7 +47,7 @@ status of the node's pool, and the facts that file templates can use.`,
   muster machine inventory 8CX2P53 --diff
   muster machine inventory 8CX2P53 --diff 3 7
   muster machine inventory 8CX2P53 --profile`,
-		Annotations: trait.Set(trait.ReadOnly),
+		Annotations: trait.Set(trait.ReadOnly | trait.Watchable),
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) != 3 {
 				return cmdutil.ExactArgs("MACHINE")(c, args)

@@ -30,12 +30,15 @@ of the problems that "muster status" reports for the machine.
 
 STATUS says what is true now. A node that is off or out of contact is disconnected, whatever
 was asked of it. -o wide adds the states behind the status, and a selector filters by each:
-registration, the node's policy and state, and boot.`,
+registration, the node's policy and state, and boot. It also adds the hardware's totals, the
+versions of its firmware, and the resources that were changed outside muster (DRIFT).`,
 		Example: `  muster machine ls
   muster machine ls -o wide --watch
   muster machine ls --status drained -o name
   muster machine ls -l rack=r1 --needs-attention
   muster machine ls -l registration=approved,policy=no_provision
+  muster machine ls -l firmware=2.9.0
+  muster machine ls -l drift=yes -o csv
   muster machine ls --search 52:54:00`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			ctx := c.Context()
@@ -75,7 +78,10 @@ func statusLabel(v api.MachineView) display.Label {
 func printMachineViews(a *cmdutil.App, views []api.MachineView) error {
 	return cmdutil.List[api.MachineView]{
 		Columns: []string{"NAME", "SERIAL", "STATUS", "ADDRESS", "IMAGE", "AGENT", "SEEN", "HEALTH"},
-		Wide:    []string{"REGISTRATION", "POLICY", "STATE", "BOOT", "VERSION", "UUID", "NODE", "MAC", "PRODUCT", "LABELS"},
+		Wide: []string{
+			"REGISTRATION", "POLICY", "STATE", "BOOT", "VERSION", "UUID", "NODE", "MAC", "PRODUCT", "LABELS",
+			"CPUS", "MEMORY MIB", "BIOS", "BMC FIRMWARE", "NIC FIRMWARE", "DISK FIRMWARE", "DRIFT",
+		},
 		Row: func(v api.MachineView) []any {
 			var boot api.BootRecord
 			if len(v.Boots) > 0 {
@@ -94,11 +100,29 @@ func printMachineViews(a *cmdutil.App, views []api.MachineView) error {
 				v.Name, v.Serial, statusLabel(v), v.Address, cmp.Or(v.RunningImage, v.Image), agent, v.LastSeen,
 				formatHealth(a, v), v.Registration, formatNodePolicy(node, v.Expunged), v.NodeState, describeBoot(a, boot),
 				v.AgentVersion, v.UUID, v.NodeID, strings.Join(v.MACs, ","), v.Product, cmdutil.FormatLabels(v.Labels),
+				formatKnown(v.CPUs), formatKnown(v.MemoryMiB), v.Firmware.BIOS, v.Firmware.BMC,
+				strings.Join(v.Firmware.NICs, ","), strings.Join(v.Firmware.Disks, ","), formatDrift(v.Drift),
 			}
 		},
 		Name:  func(v api.MachineView) string { return status.Argument(&v, v.Name) },
 		Empty: "no machines found",
 	}.Print(a, views)
+}
+
+// formatKnown returns a total of a machine's hardware, or "" if the machine has not reported it.
+func formatKnown(total int64) string {
+	if total == 0 {
+		return ""
+	}
+	return fmt.Sprint(total)
+}
+
+// formatDrift returns a machine's DRIFT cell: the resources that were changed outside muster.
+func formatDrift(d *api.Drift) string {
+	if d == nil {
+		return ""
+	}
+	return cmp.Or(strings.Join(api.Strings(d.Resources), ","), "none")
 }
 
 // formatHealth returns a machine's HEALTH cell: the number of healthy placements and the most urgent

@@ -35,7 +35,7 @@ Agents refresh their package lists daily, and on "muster machine config report -
   muster machine software -l security_updates=yes,os=debian
   muster machine software --package openssl --below 3.5.1-1+deb13u1
   muster machine software web1`,
-		Annotations: trait.Set(trait.ReadOnly),
+		Annotations: trait.Set(trait.ReadOnly | trait.Watchable),
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) > 0 && filter != (api.SoftwareFilter{}) {
 				return cmdutil.Usagef("MACHINE cannot be combined with --package or --selector; write -l host=%s", args[0])
@@ -151,5 +151,5 @@ func printSoftware(a *cmdutil.App, w io.Writer, n api.NodeSoftware) {
 	for _, u := range n.Updates {
 		rows = append(rows, []any{u.Name, u.Installed, u.Version, display.UpdateNotes(u)})
 	}
-	a.PrintSection(w, []string{"PACKAGE", "VERSION", "UPDATE", "NOTES"}, rows)
+	a.PrintList(w, []string{"PACKAGE", "VERSION", "UPDATE", "NOTES"}, rows)
 }

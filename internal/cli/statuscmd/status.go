@@ -37,9 +37,15 @@ The exit code is 0 whenever the status could be read. A read-only key is enough.
   muster status -o json | jq -e '.attention == []'`,
 		Annotations: trait.Set(trait.Watchable),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			s, err := f.FleetStatus(c.Context(), api.StatusFilter{All: a.Output == "wide" || a.Structured()})
+			s, err := f.FleetStatus(c.Context(), api.StatusFilter{All: a.Output == "wide" || a.Structured() || a.PrintsBareList()})
 			if err != nil {
 				return err
+			}
+			if a.PrintsBareList() {
+				return cmdutil.List[api.AttentionItem]{
+					Columns: []string{"SUBJECT", "SEVERITY", "KIND", "MESSAGE", "COMMAND"},
+					Row:     func(i api.AttentionItem) []any { return []any{i.Subject, i.Severity, i.Kind, i.Message, i.Command} },
+				}.Print(a, s.Attention)
 			}
 			return a.PrintResult(s, func(w io.Writer) { printFleetStatus(c.Context(), a, w, s) })
 		}),

@@ -23,7 +23,7 @@ const (
 	SerialConditional
 	// Async commands accept --wait and --timeout. They call PrintResultAndWait.
 	Async
-	// Watchable commands accept --watch. Every "ls" command has this trait.
+	// Watchable commands print a list, and accept --watch and --output csv or name. Every "ls" command has this trait.
 	Watchable
 	// ImpactChecked commands prompt if the control plane refuses their change until its impact on
 	// modules is confirmed. They accept --yes and --abandon-data.

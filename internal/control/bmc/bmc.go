@@ -101,6 +101,9 @@ type Controller interface {
 	// reported as unchecked. logCursor says how far the event log has been read: it is the LogCursor
 	// of the last result that the caller stored, or empty.
 	Health(ctx context.Context, logCursor string) Health
+	// EventLog reads the newest entries of the event log, at most api.MaxBMCLogEntries, oldest first. Unlike
+	// Health, it includes the entries that report no fault.
+	EventLog(ctx context.Context) (api.LogBatch, error)
 	// Inventory reads the BIOS settings and the versions of the firmware.
 	Inventory(ctx context.Context) Inventory
 	// Console opens the serial console, which lasts until it is closed or ctx ends.

@@ -25,6 +25,7 @@ type driver interface {
 	requestNextBoot(ctx context.Context, device api.BootDevice) (readBack, error)
 	requestIdentify(ctx context.Context, on bool) (readBack, error)
 	checkHealth(ctx context.Context, h *healthCheck)
+	eventLog(ctx context.Context) (api.LogBatch, error)
 	inventory(ctx context.Context) Inventory
 	console(ctx context.Context) (io.ReadWriteCloser, error)
 	close(ctx context.Context) error

@@ -61,14 +61,7 @@ func (e logEntry) number() uint64 {
 // its BMC (Redfish's Manager), and records in h.LogCursor how far each log was read. ofSystem links
 // to the ComputerSystem's collection of logs.
 func (w *walk) checkLogs(h *healthCheck, ofSystem link) {
-	services, err := w.logServices(ofSystem, systemLogs)
-	manager, managerErr := w.manager()
-	if managerErr == nil {
-		var more []resource
-		more, managerErr = w.logServices(manager.LogServices, managerLogs)
-		services = append(services, more...)
-	}
-	failures := []error{err, managerErr}
+	services, failures := w.eventLogs(ofSystem)
 
 	// The cursor maps a hash of each log's path to the number of the newest entry that was read. It is
 	// stored, so its size is limited: a BMC could name new logs in every check.
@@ -112,6 +105,19 @@ func (w *walk) checkLogs(h *healthCheck, ofSystem link) {
 	if len(services) == 0 {
 		h.skip(keyLog, "the event log", errNotOffered)
 	}
+}
+
+// eventLogs returns the logs of hardware events of the machine and of its BMC, and the errors of the two
+// searches, which may be nil.
+func (w *walk) eventLogs(ofSystem link) (services []resource, failures []error) {
+	services, err := w.logServices(ofSystem, systemLogs)
+	manager, managerErr := w.manager()
+	if managerErr == nil {
+		var more []resource
+		more, managerErr = w.logServices(manager.LogServices, managerLogs)
+		services = append(services, more...)
+	}
+	return services, []error{err, managerErr}
 }
 
 // logServices returns the logs in the collection that have one of the given names. It omits a log whose

@@ -133,6 +133,20 @@ func FindCause(from Querier, subject, action, pattern string) (api.Cause, error)
 	return audit.CauseOf(found[0]), nil
 }
 
+var latestEntriesQuery = Define("audit/latest", selectAudit+` WHERE subject = $1 ORDER BY seq DESC LIMIT 100`)
+
+// FindLatestEntries returns the last 100 audit entries of each subject in turn, newest first.
+func FindLatestEntries(from Querier, subjects ...string) (all []api.AuditEntry, _ error) {
+	for _, subject := range subjects {
+		found, err := Collect(from, latestEntriesQuery, []any{subject}, ScanAuditEntry)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, found...)
+	}
+	return all, nil
+}
+
 // nextEntry builds the next audit entry and advances the transaction's head of the hash chain. row
 // holds the values that the caller must pass to WriteAuditRows.
 func (t *Tx) nextEntry(actor, action, subject string, d Detail) (e api.AuditEntry, row []any, err error) {

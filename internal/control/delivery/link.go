@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/domain/clock"
 )
 
@@ -82,16 +83,19 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []presence.
 		for _, n := range seen {
 			keys = append(keys, n.NodeID)
 		}
-		type link struct{ at, polledAt int64 }
+		type link struct {
+			at, polledAt int64
+			bootID       string
+		}
 		stored := map[string]link{}
 		if err := t.EachBatch(linksByNodeQuery, keys, func(scan db.Scan) error {
-			var id, bootID string
+			var id string
 			var l link
-			if err := scan(&id, &l.at, &l.polledAt, &bootID); err != nil {
+			if err := scan(&id, &l.at, &l.polledAt, &l.bootID); err != nil {
 				return err
 			}
 			stored[id] = l
-			s.Presence.NoteStoredPoll(id, presence.StoredPoll{BootID: bootID, PolledAt: db.FromMicros(l.polledAt)})
+			s.Presence.NoteStoredPoll(id, presence.StoredPoll{BootID: l.bootID, PolledAt: db.FromMicros(l.polledAt)})
 			return nil
 		}); err != nil {
 			return err
@@ -107,6 +111,12 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []presence.
 			superseded := prev.polledAt > polledAt || prev.polledAt == polledAt && prev.at > at
 			if superseded && max(prev.at, prev.polledAt) <= db.Micros(clock.Horizon(now, 0)) {
 				continue
+			}
+			if api.IsOtherBoot(prev.bootID, n.Poll.BootID) {
+				restart := audit.Restart{LastPoll: db.FromMicros(prev.polledAt), BootID: n.Poll.BootID}
+				if err := s.auditUnrequestedReboot(t, n.NodeID, restart); err != nil {
+					return err
+				}
 			}
 			var brokenAt int64
 			if n.Broken {

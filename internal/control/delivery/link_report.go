@@ -19,10 +19,12 @@ import (
 
 var (
 	putReportQuery = db.Define("reports/put", `
-INSERT INTO node_reports (node_id, slot, generation, finished_at, reported_at, digest, document, outline)
-VALUES ($1, $2, $3, $4, $5, $6, $7, $8)
+INSERT INTO node_reports (node_id, slot, generation, finished_at, reported_at, digest, document, outline, drift)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
 ON CONFLICT (node_id, slot) DO UPDATE SET generation = excluded.generation, finished_at = excluded.finished_at,
- reported_at = excluded.reported_at, digest = excluded.digest, document = excluded.document, outline = excluded.outline`)
+ reported_at = excluded.reported_at, digest = excluded.digest, document = excluded.document, outline = excluded.outline,
+ drift = CASE WHEN excluded.drift = '' THEN node_reports.drift ELSE excluded.drift END,
+ drift_ended_at = CASE WHEN excluded.drift = '' THEN COALESCE(node_reports.drift_ended_at, excluded.reported_at) END`)
 	reportDigestQuery = db.Define("reports/digest", `
 SELECT digest, EXISTS (SELECT 1 FROM node_commands WHERE node_id = $1 AND kind = $2) FROM node_reports WHERE node_id = $1 AND slot = 'newest'`)
 )
@@ -75,15 +77,15 @@ func (op Operations) LinkReport(ctx context.Context, r resource.Report) (err err
 		if prev.IsLate(r, t.Now) {
 			return prev.SupersededError(r, t.Now)
 		}
-		put := func(slot, outline string) error {
-			_, err := t.Exec(putReportQuery, op.by.NodeID, slot, r.Generation, r.Finished, t.Now, digest, document, outline)
+		put := func(slot, outline, drift string) error {
+			_, err := t.Exec(putReportQuery, op.by.NodeID, slot, r.Generation, r.Finished, t.Now, digest, document, outline, drift)
 			return err
 		}
-		if err := put(planning.NewestReportSlot, outline); err != nil {
+		if err := put(planning.NewestReportSlot, outline, encodeDrift(r)); err != nil {
 			return err
 		}
 		if r.Outcome != resource.OutcomeOK {
-			if err := put(notableReportSlot, ""); err != nil { // planning never reads this row
+			if err := put(notableReportSlot, "", ""); err != nil { // planning never reads this row
 				return err
 			}
 		}

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/proto/ticket"
@@ -63,6 +64,9 @@ func (s *Service) OpenLogStream(
 		}
 		if len(r.Sources) > 0 {
 			d["sources"] = r.Sources
+		}
+		if r.PreviousBoot {
+			d["previous_boot"] = true
 		}
 		if !r.Since.IsZero() {
 			d["since"] = r.Since
@@ -220,7 +224,7 @@ func (s *Service) openJSON(sealed []byte, owner string, v any) error {
 }
 
 // actionReadLogs is the audit action of a request for a node's logs.
-const actionReadLogs = "read_logs"
+const actionReadLogs = power.ActionReadLogs
 
 // findLogKey returns the key with which a machine's agent verifies the tickets of log requests. A machine
 // receives that key during its setup. For a machine that was enrolled without a setup, the key is derived

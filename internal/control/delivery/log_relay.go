@@ -92,7 +92,13 @@ func (op Operations) streamLogs(
 	if reason := logBlocker(n); reason != "" {
 		return logProblem(api.CodeConflict, n.Node, reason)
 	}
-	request := api.LogRequest{Sources: sources, Since: q.Since, Tail: max(0, cmp.Or(q.Tail, api.DefaultLogTail)), Follow: q.Follow}
+	if q.PreviousBoot && n.Link.Capability < api.PreviousBootCapability { // it would send the current boot instead
+		return logProblem(api.CodeConflict, n.Node, "its agent is too old to select the previous boot; "+
+			"upgrade the agent, or run muster machine ssh "+n.Ref()+" -- journalctl -b -1")
+	}
+	request := api.LogRequest{
+		Sources: sources, Since: q.Since, Tail: max(0, cmp.Or(q.Tail, api.DefaultLogTail)), Follow: q.Follow, PreviousBoot: q.PreviousBoot,
+	}
 	// The write ignores cancellation. Otherwise it could commit and still return an error, and the stream
 	// would never be closed.
 	id, err := op.OpenLogStream(context.WithoutCancel(ctx), op.Now(), op.by, n.Node, placementID, request)

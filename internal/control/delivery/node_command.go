@@ -302,7 +302,7 @@ func (s *Service) RecordReboot(ctx context.Context, now time.Time, by api.Caller
 			if t.Cause, err = store.FindCommandCause(t, by.NodeID, r.Kind); err != nil {
 				return err
 			}
-			if _, err := t.Audit("rebooted", store.NodeSubject(by.NodeID), db.Detail{"verb": r.Kind}); err != nil {
+			if _, err := t.Audit("rebooted", store.NodeSubject(by.NodeID), db.Detail{"verb": r.Kind, "boot_id": bootID}); err != nil {
 				return err
 			}
 			if r.Kind == api.CommandReboot {

@@ -74,6 +74,10 @@ func New(
 		DuringRecovery: true, // an admin's review of the recovery shows which nodes are connected
 		Failure:        "cannot save last-seen times and agents' connection states; will retry",
 	})
+	s.Tasks.Add(task.Task{
+		Name: "drift", Interval: 10 * time.Minute, Run: s.ForgetDrift,
+		Failure: "cannot forget the drift that agents have corrected; will retry",
+	})
 	return s
 }
 

@@ -29,18 +29,20 @@ func (r *LogRange) Resolve(huma.Context) []error {
 
 type nodeLogQuery struct {
 	LogRange
-	Unit      string `query:"unit" maxLength:"255" doc:"Return only the lines of this systemd unit"`
-	Container string `query:"container" maxLength:"128" doc:"Return this container's log instead of the journal"`
+	Unit         string `query:"unit" maxLength:"255" doc:"Return only the lines of this systemd unit"`
+	Container    string `query:"container" maxLength:"128" doc:"Return this container's log instead of the journal"`
+	PreviousBoot bool   `query:"previous_boot" doc:"Return the journal of the boot before the current one"`
 }
 
 func bindNodeLogs(a *API, o *api.Operation) {
 	handleStream(a, o, func(_ context.Context, s Session, in *nodeLogQuery) (func(huma.Context), error) {
 		return a.streamLogs(s.NodeLogs, in.ID, api.LogQuery{
-			Unit:      in.Unit,
-			Container: in.Container,
-			Since:     in.Since,
-			Tail:      in.Tail,
-			Follow:    in.Follow,
+			Unit:         in.Unit,
+			Container:    in.Container,
+			Since:        in.Since,
+			Tail:         in.Tail,
+			Follow:       in.Follow,
+			PreviousBoot: in.PreviousBoot,
 		}), nil
 	})
 }

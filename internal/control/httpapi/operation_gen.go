@@ -224,6 +224,7 @@ func bindOperations(a *API) {
 	bindPowerStates(a, api.OpPowerStates)
 	bindMachinePower(a, api.OpMachinePower)
 	bindReadPower(a, api.OpReadPower)
+	bindBMCLog(a, api.OpBMCLog)
 	bindRequestPower(a, api.OpRequestPower)
 	bindProbeBMC(a, api.OpProbeBMC)
 	bindConfirmBMC(a, api.OpConfirmBMC)
@@ -2027,6 +2028,15 @@ func bindReadPower(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.MachinePower, error) {
 		return s.ReadPower(ctx, in.Machine)
+	})
+}
+
+func bindBMCLog(a *API, o *api.Operation) {
+	type input struct {
+		Machine string `path:"id" maxLength:"64"`
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.LogBatch, error) {
+		return s.BMCLog(ctx, in.Machine)
 	})
 }
 

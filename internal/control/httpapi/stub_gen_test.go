@@ -851,6 +851,10 @@ func (stub stub) ReadPower(ctx context.Context, machine string) (api.MachinePowe
 	return fakeResult[api.MachinePower](stub.fake, "ReadPower", machine)
 }
 
+func (stub stub) BMCLog(ctx context.Context, machine string) (api.LogBatch, error) {
+	return fakeResult[api.LogBatch](stub.fake, "BMCLog", machine)
+}
+
 func (stub stub) RequestPower(ctx context.Context, r api.PowerRequest) (api.RequestedPower, error) {
 	return fakeResult[api.RequestedPower](stub.fake, "RequestPower", r)
 }

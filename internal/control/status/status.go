@@ -168,6 +168,14 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if f.OverdueCommands, err = c.delivery.OverdueCommands(ctx, f.AsOf); err != nil {
 		return nil, err
 	}
+	if f.UnrequestedReboots, err = c.delivery.UnrequestedReboots(ctx, f.AsOf); err != nil {
+		return nil, err
+	}
+	if f.Drift, err = db.Load(ctx, c.Snapshot, "reading the nodes' drift", func(r *db.ReadTx) (map[string]*api.Drift, error) {
+		return store.FindDrift(r)
+	}); err != nil {
+		return nil, err
+	}
 	if f.Revocations, err = c.grants.Revocations(ctx); err != nil {
 		return nil, err
 	}

@@ -76,3 +76,6 @@ const (
 	MaxInstallOutput    = 8 << 10
 	MaxInstallLogs      = 16 // logs per machine
 )
+
+// DriftRetention is how long a node still counts as drifted after its agent has corrected the drift.
+const DriftRetention = 24 * time.Hour

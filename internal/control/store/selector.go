@@ -3,6 +3,7 @@ package store
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"iter"
 	"maps"
 	"slices"
@@ -10,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/inventory"
 )
 
 var (
@@ -222,10 +224,47 @@ func findSelectableNodes(from db.Querier, selector string) (selectableNodes, err
 	}
 	limit := db.LimitOfRead(from)
 	all = slices.DeleteFunc(all, func(n *selectableNode) bool { return !limit.Allows(n.NodeID) })
+	if s.Mentions("firmware", "bios_version", "bmc_version") {
+		if err := selectableNodes(all).addFirmware(from); err != nil {
+			return nil, err
+		}
+	}
+	if s.Mentions("drift") {
+		if err := selectableNodes(all).addDrift(from); err != nil {
+			return nil, err
+		}
+	}
 	if !s.Mentions("boot", "mode") {
 		return all, nil
 	}
 	return all, selectableNodes(all).addBoots(from)
+}
+
+// addFirmware sets each node's Firmware from its machine's newest inventory.
+func (all selectableNodes) addFirmware(from db.Querier) error {
+	for _, n := range all {
+		c, err := FindLatestCollection(from, n.ServerUUID)
+		if err != nil {
+			return err
+		}
+		h, err := c.Hardware()
+		if err != nil {
+			return fmt.Errorf("inventory of %s: %w", n.ServerUUID, err)
+		}
+		n.Firmware = inventory.FirmwareOf(h)
+	}
+	return nil
+}
+
+// addDrift sets the Drift of the nodes that are in the fleet.
+func (all selectableNodes) addDrift(from db.Querier) error {
+	drift, err := FindDrift(from)
+	for _, n := range all {
+		if n.NodeState != api.NodeDecommissioned && n.NodePolicy != api.PolicyExpunged {
+			n.Drift = drift[n.NodeID]
+		}
+	}
+	return err
 }
 
 func scanSelectableNode(scan db.Scan) (*selectableNode, error) {

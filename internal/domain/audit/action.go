@@ -59,7 +59,7 @@ var declarations = map[Effect]string{
 		expire_code expire_registration conflict reconnected session_lost evidence hardware_changed
 		detect_conflict accept separate move_nic forget expire_conflict
 
-		confirm quiesce quiesced resume resumed no_provision graceful_remove retired rebooted patched
+		confirm quiesce quiesced resume resumed no_provision graceful_remove retired rebooted unrequested_reboot patched
 		distrust_labels note rename reservoir fence override_budget acknowledge_foreign give_up_workloads keep_boot_records
 		keep_drained request command command_void begin_order next_key sign_certificate outage_began outage_ended agent_rolled_back
 		declare declare_failed apply_failed recurring_drift resource_given_up reverted remove_secret

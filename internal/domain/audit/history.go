@@ -70,6 +70,8 @@ var phrases = map[string]string{
 	"patched":           "package updates installed ({updates})",
 	"agent_rolled_back": "agent update to {version} rolled back",
 
+	ActionUnrequestedReboot: "rebooted without a request from muster",
+
 	"boot-record.set":          "boot settings changed",
 	"boot-record.decommission": "network boot disabled",
 	"boot-record.reactivate":   "network boot enabled",

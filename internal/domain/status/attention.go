@@ -208,6 +208,7 @@ func (f *fleetFacts) checkNode(l *itemList, s *server, v *api.MachineView) {
 	if n.Pause != nil {
 		l.add(api.AttentionConfigPaused, node, explain.ConfigPause(*n.Pause), "machine config resume "+name)
 	}
+	f.checkReboots(l, v, node, name)
 	facts := f.Nodes[n.ID]
 	f.checkDisks(l, n, node, name, connected)
 	for _, key := range n.LostLabels {

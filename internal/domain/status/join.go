@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
 )
 
 // Records holds the stored records of any number of servers.
@@ -181,6 +182,7 @@ func (s *server) view(now time.Time) api.MachineView {
 // Hardware is what a Snapshot keeps of an inventory.
 type Hardware struct {
 	api.HardwareSummary
+	Firmware   api.FirmwareVersions
 	searchText string
 }
 
@@ -205,5 +207,5 @@ func SummarizeHardware(h api.Hardware) Hardware {
 	for _, f := range h.Foreign {
 		names = append(names, f.Name)
 	}
-	return Hardware{sum, strings.Join(names, " ")}
+	return Hardware{sum, inventory.FirmwareOf(h), strings.Join(names, " ")}
 }

@@ -73,6 +73,10 @@ type Fleet struct {
 	// OverdueCommands holds the commands that have been open for work.LongWait, and the orders that no rollout
 	// reports any longer, by node ID.
 	OverdueCommands map[string][]api.NodeCommand
+	// UnrequestedReboots has the times of the reboots within RebootNotice that muster did not cause, oldest first, by node ID.
+	UnrequestedReboots map[string][]time.Time
+	// Drift has an entry for each node whose agent has reported, by node ID.
+	Drift map[string]*api.Drift
 
 	// Stopped names the operator who stopped planning, and the reason. Refused, Waits and Notes are
 	// from the plan made at PlannedAt.
@@ -239,6 +243,7 @@ func (f *fleetFacts) complete(e *entry, s *server) *entry {
 	f.names.releaseHostname(e, s)
 	e.SharedNames = f.names.sharedNames(e)
 	e.HardwareSummary = f.Hardware[e.ServerUUID].HardwareSummary
+	e.Firmware = f.Hardware[e.ServerUUID].Firmware
 	f.applyPower(e, s)
 	if inFleet(&e.MachineView) {
 		h := f.Health.Nodes[e.NodeID]
@@ -248,6 +253,7 @@ func (f *fleetFacts) complete(e *entry, s *server) *entry {
 		e.imageDigests = [2]string{running, assigned}
 		e.setSoftware(f.Nodes[e.NodeID].Software.InBoot(valueOrZero(s.node.Link).BootID))
 		e.OS = f.Nodes[e.NodeID].OS
+		e.Drift = f.Drift[e.NodeID]
 		if e.Connected {
 			e.Load, e.HealthyPlacements = f.Nodes[e.NodeID].Load, h.Healthy
 		}

@@ -29,9 +29,18 @@ type Source interface {
 	Follow(ctx context.Context, emit func(api.LogLine)) error
 }
 
+// A Journal is a Source whose lines are divided into boots.
+type Journal interface {
+	// PreviousBoot returns the lines of the boot before the current one.
+	PreviousBoot() Source
+}
+
 // MaxRawMessage is the size at which a Source cuts a message. Messages are later shortened to
 // api.MaxLogMessage. The extra room lets a secret that crosses that limit be recognized and masked first.
 const MaxRawMessage = api.MaxLogMessage + api.MaxSecret
+
+// ErrNoPreviousBoot is the error of a Journal that has no lines from before the current boot.
+var ErrNoPreviousBoot = errors.New("its journal has no previous boot; journald keeps one only if /var/log/journal exists on a disk")
 
 // An Uploader sends batches to the control plane.
 type Uploader interface {
@@ -133,6 +142,15 @@ func (s *Server) read(ctx context.Context, t *stream, c setup.Credential, now ti
 	sources, err := s.openSources(r.Sources)
 	if err != nil {
 		return err
+	}
+	if r.PreviousBoot {
+		for i, source := range sources {
+			journal, ok := source.(Journal)
+			if !ok {
+				return errors.New("only the systemd journal has a previous boot")
+			}
+			sources[i] = journal.PreviousBoot()
+		}
 	}
 	past, err := s.readTail(ctx, sources, min(max(r.Tail, 0), api.MaxLogTail), r.Since)
 	if err != nil {

@@ -111,7 +111,7 @@ func TestEveryCommandHasExampleAndScript(t *testing.T) {
 		t.Fatal(err)
 	}
 	text.Write(walkthrough)
-	for _, page := range []string{"burn-in-a-machine.md", "control-power.md", "diagnose-the-control-plane.md", "encrypt-disks.md", "erase-a-disk.md", "manage-a-fleet-from-git.md", "manage-bmc-accounts.md", "read-logs.md", "run-your-own-steps.md", "remove-a-machine.md", "run-virtual-machines.md", "send-events-to-a-webhook.md", "upgrade-muster.md", "use-ansible.md", "use-the-serial-console.md"} { // tests run their commands
+	for _, page := range []string{"burn-in-a-machine.md", "control-power.md", "diagnose-the-control-plane.md", "encrypt-disks.md", "erase-a-disk.md", "manage-a-fleet-from-git.md", "manage-bmc-accounts.md", "read-logs.md", "run-your-own-steps.md", "remove-a-machine.md", "run-virtual-machines.md", "send-events-to-a-webhook.md", "upgrade-muster.md", "use-ansible.md", "use-the-serial-console.md", "work-through-an-incident.md"} { // tests run their commands
 		guide, err := os.ReadFile("../../../docs/how-to/" + page)
 		if err != nil {
 			t.Fatal(err)

@@ -30,6 +30,8 @@ func TestDisruptiveCommandsShowTheirImpact(t *testing.T) {
 		"auth token revoke", "webhook rm", "module start", "machine acknowledge", "admin clock confirm", "rollout budget set",
 		// The planner decides what follows from giving up a resource.
 		"machine config resolve",
+		// muster cannot know what the operator's command does.
+		"machine ssh",
 		// The machine is idle.
 		"machine burn-in start", "machine burn-in cancel", "machine step run", "machine step cancel",
 		// It only adds services, on the server where it runs.

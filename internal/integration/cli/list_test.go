@@ -3,6 +3,7 @@ package cli_test
 import (
 	"context"
 	"encoding/csv"
+	"encoding/json"
 	"regexp"
 	"strings"
 	"testing"
@@ -113,4 +114,57 @@ func TestListsFitATerminal(t *testing.T) {
 		t.Errorf("the comment is cut:\n%s", &out)
 	}
 	checkLines("auth key ls", out.String())
+}
+
+// TestEveryListPrintsCSVAndJSON finds the lists by their traits, and by the first word of their help.
+func TestEveryListPrintsCSVAndJSON(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	f.Succeed("webhook add alerts http://127.0.0.1:1 --kind firmware")
+	f.Succeed("module add " + f.ModuleFile("motd", "each_node: true") + clitest.Wait)
+	f.Eventually("machine software web1", "packages")
+	commands := []string{
+		"machine ls --former", "machine ls --imported", "machine software web1", "machine software --package openssl",
+		"machine conditions web1", "machine compare web1 --all", "module ls --shipped", "disk ls --unadopted",
+	}
+	examples := strings.NewReplacer("MACHINE", "web1", "WEBHOOK", "alerts", "NAME", "alerts")
+	listsOnlyWith := map[string]string{"machine inventory": "--history"}
+	clitest.ForEachCommand(func(path []string, c *cobra.Command) {
+		saysList := strings.HasPrefix(c.Short, "List ") || strings.HasPrefix(c.Long, "List ")
+		if trait.Has(c, trait.Watchable) || saysList && !c.HasSubCommands() {
+			name := strings.Join(path, " ")
+			commands = append(commands, name+" "+examples.Replace(strings.Join(requiredArgs(c), " "))+" "+listsOnlyWith[name])
+		}
+	})
+	heading := regexp.MustCompile(`^[A-Z][A-Z ()/-]*$`)
+	for _, command := range commands {
+		if text := f.Succeed(command + " -o json"); !json.Valid([]byte(text)) {
+			t.Errorf("muster %s -o json printed no single JSON document:\n%s", command, text)
+		}
+		text := f.Succeed(command + " -o csv")
+		rows, err := csv.NewReader(strings.NewReader(text)).ReadAll()
+		if err != nil {
+			t.Errorf("muster %s -o csv: %v\n%s", command, err, text)
+			continue
+		}
+		if len(rows) == 0 || len(rows[0]) < 2 || !heading.MatchString(rows[0][0]) {
+			t.Errorf("muster %s -o csv printed %q, want a line of headings first", command, text)
+		}
+	}
+}
+
+func TestOneObjectIsNotPrintedAsCSV(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	if out := f.Expect(cmdutil.ExitUsage, "", "machine inventory web1 -o csv", "applies only to lists"); out != "" {
+		t.Errorf("muster machine inventory -o csv printed %q, want nothing", out)
+	}
+}
+
+func TestReportAsksOnlyIfItApplies(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	f.Succeed("module add " + f.ModuleFile("motd", "each_node: true") + clitest.Wait)
+	f.Succeed("machine config report -l state=in_service", "1 of 2", "2 of 2")
+	f.Expect(cmdutil.ExitFailed, "", "machine config report -l state=in_service --now", "not confirmed")
 }

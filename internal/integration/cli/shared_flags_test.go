@@ -125,6 +125,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"machine drain":              "--selector host=web1",
 		"machine patch":              "web1",
 		"machine reboot":             "web1",
+		"machine ssh":                "web1",
 		"machine retire":             "web1",
 		"machine credential revoke":  "web1 app",
 		"image agent rm":             "1.0.0",

@@ -38,6 +38,7 @@ type journal struct {
 	running   []resource.Ref
 	problems  map[resource.Ref]string // why a workload is unhealthy
 	createdTo time.Time               // the workloads' periodic lines have been generated up to this time
+	previous  *journal                // of the boot before this one, or nil
 }
 
 type journalEntry struct {
@@ -51,6 +52,16 @@ func newJournal(hostname string) *journal {
 	j.add(j.createdTo, "", "kernel", "notice", "Linux version 6.12.0 (simulated)")
 	j.add(j.createdTo, "", "systemd", "info", "Hostname set to <"+hostname+">.")
 	j.add(j.createdTo, agentUnit, "systemd", "info", "Started muster-host.service.")
+	return j
+}
+
+// after makes the lines of an earlier journal, which may be nil, the previous boot of j. It returns j.
+func (j *journal) after(earlier *journal) *journal {
+	if earlier != nil {
+		earlier.mu.Lock()
+		defer earlier.mu.Unlock()
+		j.previous = &journal{entries: slices.Clone(earlier.entries), seq: earlier.seq}
+	}
 	return j
 }
 
@@ -176,7 +187,7 @@ func (j *journal) sources(refs []resource.Ref) []logstream.Source {
 
 // A journalReader implements logstream.Source.
 type journalReader struct {
-	journal *journal
+	journal *journal       // nil for the boot before the first
 	refs    []resource.Ref // the resources whose lines are wanted; empty for the node's systemd journal
 	after   int            // sequence number up to which the journal has been read
 }
@@ -197,7 +208,14 @@ func (r *journalReader) readNew() (lines []api.LogLine) {
 	return lines
 }
 
+func (r *journalReader) PreviousBoot() logstream.Source {
+	return &journalReader{journal: r.journal.previous, refs: r.refs}
+}
+
 func (r *journalReader) Tail(_ context.Context, n int, emit func(api.LogLine)) error {
+	if r.journal == nil {
+		return logstream.ErrNoPreviousBoot
+	}
 	lines := r.readNew()
 	for _, l := range lines[max(0, len(lines)-n):] {
 		emit(l)

@@ -100,6 +100,7 @@ type machine struct {
 	image     string              // valid for this boot only
 	installer sim.ImageDriver     // valid for this boot only; setUp fills in its Driver field
 	boots     int
+	journal   *journal          // of the latest boot as a node
 	standing  erasejob.Standing // whether the control plane has accepted the credential in this boot
 }
 
@@ -183,6 +184,9 @@ func (m *machine) bootOnce(ctx context.Context) error {
 	mac, err := dhcp.ParseMAC(hw.MACs[0])
 	if err != nil {
 		return err
+	}
+	if m.bmc != nil {
+		m.bmc.Log("OK", "The system has started")
 	}
 	m.emitf(StageFirmware, "powered on (%s), booting from the network", strings.ToUpper(string(hw.Firmware)))
 	firmware := sim.Firmware{

@@ -119,10 +119,11 @@ func (m *machine) bootNode(ctx context.Context, endBoot context.CancelCauseFunc,
 	}
 	node.Image = m.image
 	m.boots++
+	m.journal = newJournal(m.hw.Hostname).after(m.journal)
 	m.waker.Take() // the first inventory covers what has happened while the machine was off
 
 	l := &linkedNode{
-		m: m, node: node, ctx: ctx, journal: newJournal(m.hw.Hostname),
+		m: m, node: node, ctx: ctx, journal: m.journal,
 		inventoryRequests: make(chan chan struct{}, api.MaxOpenErasures),
 	}
 	l.Session = node.PowerOn(nodeclient.NewSystemClock(fmt.Sprint("boot ", m.boots)), bootPower{endBoot})

@@ -20,8 +20,8 @@ const (
 
 // Log adds an entry to the event log. severity is OK, Warning or Critical.
 func (s *Server) Log(severity, message string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.logMu.Lock()
+	defer s.logMu.Unlock()
 	s.log = append(s.log, object{
 		"Id": strconv.Itoa(len(s.log) + 1), "Created": time.Now().Format(time.RFC3339),
 		"Severity": severity, "Message": message,
@@ -88,6 +88,8 @@ func (s *Server) healthDocument(path string, query url.Values) object {
 // logPage returns the page of the event log that starts at the query's $skip, with a link to the next
 // page.
 func (s *Server) logPage(path string, query url.Values) object {
+	s.logMu.Lock()
+	defer s.logMu.Unlock()
 	const pageSize = 50
 	skip, _ := strconv.Atoi(query.Get("$skip"))
 	members := []object{}

@@ -150,9 +150,12 @@ type Server struct {
 	sessions   map[string]string // token by path
 	transition int               // the number of upcoming readings that show PoweringOn or PoweringOff
 	revision   int               // counts changes, for the ETags
-	log        []object
-	failures   int // the number of consecutive failed logins
+	failures   int               // the number of consecutive failed logins
 	failedAt   time.Time
+
+	// The log has its own lock, because the machine may write to it while a request waits for the machine to stop.
+	logMu sync.Mutex
+	log   []object
 }
 
 var plainResetTypes = []string{"On", "ForceOff", "GracefulShutdown", "PowerCycle"}

@@ -73,3 +73,10 @@ WHERE substr(rest, 1, 15) = '"old_address":"';
 DROP TABLE declared_addresses;
 DROP INDEX registrations_static;
 ALTER TABLE registrations DROP COLUMN static_addresses;
+
+-- The resources of a node's latest drift, as JSON, and when its agent first reported none after that.
+ALTER TABLE node_reports ADD COLUMN drift text NOT NULL DEFAULT '';
+ALTER TABLE node_reports ADD COLUMN drift_ended_at bigint;
+CREATE INDEX node_reports_drift ON node_reports (drift_ended_at) WHERE drift <> '';
+
+CREATE INDEX audit_unrequested_reboots ON audit (at) WHERE action = 'unrequested_reboot';

@@ -35,6 +35,28 @@ func (j *journal) Tail(ctx context.Context, n int, emit func(api.LogLine)) error
 	return j.run(ctx, emit, "--lines="+strconv.Itoa(n))
 }
 
+func (j *journal) PreviousBoot() logstream.Source { return previousBoot{j} }
+
+// previousBoot is the part of a journal that the boot before the current one wrote.
+type previousBoot struct{ *journal }
+
+func (p previousBoot) Tail(ctx context.Context, n int, emit func(api.LogLine)) error {
+	// Without an earlier boot, journalctl either fails or prints nothing, depending on its version and on
+	// whether the journal is on a disk. So look for one line of any unit first.
+	var whole journal
+	err := whole.run(ctx, func(api.LogLine) {}, "--boot=-1", "--lines=1")
+	if _, hasFailed := errors.AsType[*exec.ExitError](err); hasFailed {
+		return fmt.Errorf("%w (%w)", logstream.ErrNoPreviousBoot, err)
+	}
+	if err != nil {
+		return err
+	}
+	if whole.cursor == "" {
+		return logstream.ErrNoPreviousBoot
+	}
+	return p.run(ctx, emit, "--boot=-1", "--lines="+strconv.Itoa(n))
+}
+
 func (j *journal) Follow(ctx context.Context, emit func(api.LogLine)) error {
 	from := "--after-cursor=" + j.cursor
 	if j.cursor == "" {

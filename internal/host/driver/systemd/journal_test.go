@@ -2,6 +2,9 @@ package systemd
 
 import (
 	"encoding/binary"
+	"errors"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -35,5 +38,34 @@ func TestUnitNameIsNeverAnArgument(t *testing.T) {
 	command := Journal([]string{"--flush.service"}).(*journal).command()
 	if last := command[len(command)-1]; last != "--unit=--flush.service" || slices.Contains(command, "--flush.service") {
 		t.Errorf("command = %q", command)
+	}
+}
+
+func TestPreviousBoot(t *testing.T) {
+	for _, tc := range []struct {
+		name, journalctl string
+		wantErr          error
+		want             []string
+	}{
+		{"exists", `printf 'MESSAGE=%s\n__CURSOR=c\n\n' "$6 $7 $8"`, nil, []string{"--boot=-1 --lines=5 --unit=web.service"}},
+		{"the journal is in memory", "exit 0", logstream.ErrNoPreviousBoot, nil},
+		{"this is the first boot", "exit 1", logstream.ErrNoPreviousBoot, nil},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			dir := t.TempDir()
+			if err := os.WriteFile(filepath.Join(dir, "journalctl"), []byte("#!/bin/sh\n"+tc.journalctl), 0o755); err != nil {
+				t.Fatal(err)
+			}
+			t.Setenv("PATH", dir)
+			var got []string
+			source := Journal([]string{"web.service"}).(logstream.Journal).PreviousBoot()
+			err := source.Tail(t.Context(), 5, func(l api.LogLine) { got = append(got, l.Message) })
+			if !errors.Is(err, tc.wantErr) {
+				t.Fatalf("Tail returned %v, want %v", err, tc.wantErr)
+			}
+			if diff := cmp.Diff(tc.want, got); diff != "" {
+				t.Errorf("Tail emitted other lines (-want +got):\n%s", diff)
+			}
+		})
 	}
 }

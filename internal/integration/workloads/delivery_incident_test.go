@@ -1,0 +1,125 @@
+package workloads_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/status"
+)
+
+// wantSelected checks whether a selector matches the only node, both in the list of machines and in the
+// database, which other operations select from.
+func wantSelected(p *Server, selector string, want bool) {
+	p.Helper()
+	views, err := p.Full.MachineViews(p.Context(), api.MachineViewFilter{Selector: selector, Current: true})
+	p.OK(err)
+	endpoints, err := p.Full.NodeEndpoints(p.Context(), selector)
+	p.OK(err)
+	if diff := cmp.Diff([]bool{want, want}, []bool{len(views.Items) == 1, len(endpoints) == 1}); diff != "" {
+		p.Errorf("the matches of %s among views and endpoints differ (-want +got):\n%s", selector, diff)
+	}
+}
+
+func TestSelectByFirmware(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		h := NewLogAgent(p)
+		p.OK(h.Client.LinkHardware(p.Context(), api.Hardware{
+			BIOS: api.BIOS{Version: "U46 v2.8"}, BMCFirmware: "7.10",
+			NICs: []api.NIC{{MAC: "52:54:00:00:00:01", Firmware: "26.1"}, {MAC: "52:54:00:00:00:02", Firmware: "26.2"}},
+		}))
+		for selector, want := range map[string]bool{
+			"bios_version=U46 v2.8": true, "bios_version=7.10": false, "bmc_version=7.10": true,
+			"firmware=7.10": true, "firmware=26.2": true, "firmware=26": false, "firmware!=26.1": false, "firmware notin (1,2)": true,
+		} {
+			wantSelected(p, selector, want)
+		}
+		_, err := p.Full.Disks(p.Context(), api.DiskFilter{Selector: "firmware=26.2"})
+		p.WantProblem(err, api.CodeInvalid)
+	})
+}
+
+func TestDriftIsSelectedForADayAfterItsCorrection(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		h := NewLogAgent(p)
+		generation := p.Declare(h.Node, "hello").Generation
+		reports := 0
+		report := func(outcome resource.Outcome, drift bool) {
+			reports++
+			at := StartTime.Add(time.Duration(reports) * time.Second)
+			p.OK(h.Client.LinkReport(p.Context(), resource.Report{
+				Generation: generation, Trigger: "timer", Started: at, Finished: at, Version: "1", Outcome: outcome,
+				Lines: []resource.Line{{Ref: "file:/etc/motd", Outcome: outcome, Drift: drift}},
+			}))
+		}
+		afterADay := func() {
+			p.Advance(store.DriftRetention + time.Minute)
+			p.OK(p.Control.Delivery.ForgetDrift(p.Context()))
+		}
+		wantSelected(p, "drift", false)
+		report(resource.OutcomeOK, false)
+		wantSelected(p, "drift=no", true)
+
+		report(resource.OutcomeKept, true)
+		afterADay()
+		wantSelected(p, "drift=yes", true)
+
+		report(resource.OutcomeChanged, false)
+		p.OK(p.Control.Delivery.ForgetDrift(p.Context()))
+		wantSelected(p, "drift=yes", true)
+		afterADay()
+		wantSelected(p, "drift=no", true)
+	})
+}
+
+func pollFromBoot(p *Server, h *Agent, bootID string, capability int) {
+	p.Helper()
+	p.OK(ErrorOf(h.Client.LinkNext(p.Context(), api.LinkPoll{Version: "1", Capability: capability, BootID: bootID, Busy: true})))
+}
+
+func describeUnrequestedReboots(p *Server) string {
+	fleet := MustCall(p, func(ctx context.Context) (api.FleetStatus, error) { return p.Full.FleetStatus(ctx, api.StatusFilter{}) })
+	for _, item := range fleet.Attention {
+		if item.Kind == api.AttentionUnrequestedReboot {
+			return item.Message
+		}
+	}
+	return ""
+}
+
+func TestInventedBootsCannotFloodTheAuditLog(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		h := NewLogAgent(p)
+		for n := range 15 {
+			p.Advance(time.Minute)
+			pollFromBoot(p, h, fmt.Sprint("boot ", n), api.Capability)
+		}
+		if got, want := describeUnrequestedReboots(p), "rebooted 10 times"; !strings.HasPrefix(got, want) {
+			p.Errorf("after 15 new boot IDs, the status says %q, want %q", got, want)
+		}
+		p.Advance(status.RebootNotice)
+		if got := describeUnrequestedReboots(p); got != "" {
+			p.Errorf("a day later, the status says %q, want nothing", got)
+		}
+	})
+}
+
+func TestOldAgentIsNotAskedForThePreviousBoot(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		h := NewLogAgent(p)
+		pollFromBoot(p, h, "b", api.MinCapability)
+		err := p.Full.NodeLogs(p.Context(), h.Node, api.LogQuery{PreviousBoot: true}, nil)
+		p.WantProblem(err, api.CodeConflict)
+		if want := "too old to select the previous boot"; !strings.Contains(err.Error(), want) {
+			p.Errorf("NodeLogs returned %q, want %q", err, want)
+		}
+	})
+}
