@@ -96,7 +96,7 @@ file master.key.`,
 
 func printMasterKey(a *cmdutil.App, w io.Writer, s api.MasterKeyStatus) {
 	fmt.Fprintf(w, "The master key has the fingerprint %.8s.\n", s.Fingerprint)
-	if len(s.Holders) > 0 {
+	if len(s.Holders) > 0 || a.PrintsBareList() {
 		fmt.Fprintln(w)
 		cmdutil.List[api.KeyHolder]{
 			Columns: []string{"NODE", "STATE", "LOGIN", "CHANGED", "BY"},

@@ -49,14 +49,14 @@ func TestOnlyUnrequestedRebootsAreReported(t *testing.T) {
 		return d.Node.Link.BootID
 	}
 	for _, commands := range [][]string{
-		{"machine reboot web1 --yes"},
-		{"machine reboot web1 --now --reason test --yes"},
+		{"machine reboot web1 --yes" + clitest.Wait},
+		{"machine reboot web1 --now --reason test --yes" + clitest.Wait},
 		{"machine power cycle web1 --now --reason test --yes"},
 		{"machine power off web1 --now --reason test --yes", "machine power on web1"},
 	} {
 		before := bootID()
 		for _, command := range commands {
-			f.Succeed(command + clitest.Wait)
+			f.Succeed(command)
 		}
 		testbed.WaitFor(t, "a new boot", func() bool { return bootID() != before })
 		f.WaitForNode("web1")
