@@ -45,7 +45,10 @@ type sshOptions struct {
 
 func machineSSH(a *cmdutil.App) *cobra.Command {
 	var o sshOptions
-	isBatch := func(names []string) bool { return o.selector != "" || len(names) > 1 || a.Structured() }
+	isBatch := func(names []string) bool {
+		collectsOutput := a.Structured() && !a.Flags.DryRun
+		return o.selector != "" || len(names) > 1 || collectsOutput
+	}
 	c := &cobra.Command{
 		Use:   "ssh MACHINE... [-- ARGS...]",
 		Short: "Log in to a node, or run a command on many, with your ssh",

@@ -96,6 +96,9 @@ func TestListsFitATerminal(t *testing.T) {
 		if command == "audit ls " { // it grows between two runs
 			continue
 		}
+		if command == "admin master-key show " { // its table follows a sentence, which is no row
+			continue
+		}
 		table := f.Succeed(command + " --no-headers")
 		text := f.Succeed(command + " -o csv --no-headers")
 		if rows, err := csv.NewReader(strings.NewReader(text)).ReadAll(); err != nil || len(rows) != strings.Count(table, "\n") {
@@ -127,7 +130,7 @@ func TestEveryListPrintsCSVAndJSON(t *testing.T) {
 		"machine ls --former", "machine ls --imported", "machine software web1", "machine software --package openssl",
 		"machine conditions web1", "machine compare web1 --all", "module ls --shipped", "disk ls --unadopted",
 	}
-	examples := strings.NewReplacer("MACHINE", "web1", "WEBHOOK", "alerts", "NAME", "alerts")
+	examples := strings.NewReplacer("...", "", "MACHINE", "web1", "WEBHOOK", "alerts", "NAME", "alerts")
 	listsOnlyWith := map[string]string{"machine inventory": "--history"}
 	clitest.ForEachCommand(func(path []string, c *cobra.Command) {
 		saysList := strings.HasPrefix(c.Short, "List ") || strings.HasPrefix(c.Long, "List ")

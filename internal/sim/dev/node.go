@@ -106,8 +106,9 @@ func (m *machine) bootNode(ctx context.Context, endBoot context.CancelCauseFunc,
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	node := m.node
-	if !m.hasRunAgent(cred) { // after a new setup, the previous node's certificate is gone
+	if !m.hasRunAgent(cred) { // after a new setup, the previous node's certificate and journal are gone
 		node.Credentials = nodeclient.Credentials{}
+		m.journal = nil
 	}
 	node.Credentials.Current = cred
 	node.Facts.UUID = m.hw.EffectiveUUID()
