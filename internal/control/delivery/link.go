@@ -18,7 +18,7 @@ import (
 
 var (
 	linksByNodeQuery = db.DefineBatch("links/some", func(n int) string {
-		return `SELECT node_id, linked_at, polled_at, boot_id FROM node_links WHERE node_id IN (` + store.Placeholders(1, n) + `)`
+		return `SELECT node_id, linked_at, polled_at, restarted_at, boot_id FROM node_links WHERE node_id IN (` + store.Placeholders(1, n) + `)`
 	})
 	putLinksQuery = db.DefineBatch("links/put", func(n int) string {
 		return `
@@ -84,14 +84,14 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []presence.
 			keys = append(keys, n.NodeID)
 		}
 		type link struct {
-			at, polledAt int64
-			bootID       string
+			at, polledAt, restartedAt int64
+			bootID                    string
 		}
 		stored := map[string]link{}
 		if err := t.EachBatch(linksByNodeQuery, keys, func(scan db.Scan) error {
 			var id string
 			var l link
-			if err := scan(&id, &l.at, &l.polledAt, &l.bootID); err != nil {
+			if err := scan(&id, &l.at, &l.polledAt, &l.restartedAt, &l.bootID); err != nil {
 				return err
 			}
 			stored[id] = l
@@ -113,7 +113,7 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []presence.
 				continue
 			}
 			if api.IsOtherBoot(prev.bootID, n.Poll.BootID) {
-				restart := audit.Restart{LastPoll: db.FromMicros(prev.polledAt), BootID: n.Poll.BootID}
+				restart := audit.Restart{FirstPoll: db.FromMicros(prev.restartedAt), LastPoll: db.FromMicros(prev.polledAt), BootID: n.Poll.BootID}
 				if err := s.auditUnrequestedReboot(t, n.NodeID, restart); err != nil {
 					return err
 				}

@@ -15,14 +15,15 @@ const canceledRebootGrace = 5 * time.Minute
 
 // A Restart is a change of a node's boot ID.
 type Restart struct {
-	LastPoll time.Time // the last known poll of the old boot
-	BootID   string    // of the new boot
+	// FirstPoll and LastPoll are the first and the last known poll of the old boot. FirstPoll may be zero.
+	FirstPoll, LastPoll time.Time
+	BootID              string // of the new boot
 }
 
 // IsExplainedBy reports whether muster caused the restart, or may have. The entries are the latest about
 // the node and about its power, each newest first. A reboot that is still in progress has no such entry.
 func (r Restart) IsExplainedBy(entries []api.AuditEntry) bool {
-	finished := map[string]bool{} // by the ID of a power operation
+	endedAt := map[string]time.Time{} // by the ID of a power operation
 	for _, e := range entries {
 		d := detailOf(e)
 		action := api.PowerAction(d.text("action"))
@@ -35,11 +36,13 @@ func (r Restart) IsExplainedBy(entries []api.AuditEntry) bool {
 			wasSent := d["told"] == true && rebootNames[api.CommandKind(d.text("verb"))] != ""
 			explains = wasSent && e.At.Add(canceledRebootGrace).After(r.LastPoll)
 		case "power_succeeded", "power_failed": // an action that failed may still have been carried out
-			finished[d.text("operation_id")] = true
-			explains = changesPower && e.At.After(r.LastPoll)
+			endedAt[d.text("operation_id")] = e.At
 		case "request_power":
-			explains = changesPower && !finished[d.text("operation_id")]
-			finished[d.text("replaces")] = true // a replaced operation gets no result
+			// An operation that was requested before the old boot caused that one, even if its result came later.
+			ended, hasEnded := endedAt[d.text("operation_id")]
+			endedOldBoot := e.At.After(r.FirstPoll) && ended.After(r.LastPoll)
+			explains = changesPower && (!hasEnded || endedOldBoot)
+			endedAt[d.text("replaces")] = e.At // a replaced operation gets no result
 		}
 		if explains {
 			return true

@@ -9,6 +9,7 @@ import (
 
 func TestRestartIsExplainedBy(t *testing.T) {
 	restart := Restart{LastPoll: time.Date(2027, 1, 5, 3, 0, 0, 0, time.UTC), BootID: "new"}
+	restart.FirstPoll = restart.LastPoll.Add(-2 * time.Hour)
 	entry := func(after time.Duration, action, detail string) api.AuditEntry {
 		return api.AuditEntry{At: restart.LastPoll.Add(after), Action: action, Detail: []byte(detail)}
 	}
@@ -27,7 +28,10 @@ func TestRestartIsExplainedBy(t *testing.T) {
 		{"a pending power cycle", []api.AuditEntry{requested}, true},
 		{"a power cycle", []api.AuditEntry{entry(time.Second, "power_succeeded", cycle), requested}, true},
 		{"a power cycle that the node outlived", []api.AuditEntry{entry(-time.Minute, "power_succeeded", cycle), requested}, false},
-		{"the identify light", []api.AuditEntry{entry(time.Second, "power_succeeded", `{"action":"identify_on"}`)}, false},
+		{"the identify light", []api.AuditEntry{entry(time.Second, "request_power", `{"action":"identify_on"}`)}, false},
+		{"the power cycle that began the old boot", []api.AuditEntry{
+			entry(time.Second, "power_succeeded", cycle), entry(-3*time.Hour, "request_power", cycle),
+		}, false},
 		{"a replaced power cycle", []api.AuditEntry{
 			entry(-time.Minute, "power_succeeded", `{"operation_id":"2","action":"on"}`),
 			entry(-time.Hour, "request_power", `{"operation_id":"2","action":"on","replaces":"1"}`), requested,

@@ -95,7 +95,9 @@ func (s *wholeSite) awaitWrites() {
 const recoveryTime = 3 * time.Minute
 
 // siteProblems prints what needs attention, and the placements that are starting or whose health is unknown.
-const siteProblems = `set -e -o pipefail; muster status -o json | jq -r '.attention[] | .subject + ": " + .message'
+// It leaves out past reboots, which would seem to explain every later failure.
+const siteProblems = `set -e -o pipefail; muster status -o json |
+	jq -r '.attention[] | select(.kind != "unrequested_reboot") | .subject + ": " + .message'
 	muster module placements --no-headers | sed -n '/starting\|unknown/p'`
 
 // unexplainedFailure returns an invariant. A control plane that is down itself explains that with its error.

@@ -258,7 +258,7 @@ const selfHealingTime = 5 * time.Minute
 var namedCommand = regexp.MustCompile(`run (muster [^;"]+?)( if it is right)?$`)
 
 // attend does what an operator does: it runs the command of each item that has stayed in the status.
-// It reports whether at most pending updates need attention.
+// It reports whether at most pending updates and past reboots need attention.
 func (s *siteSoak) attend() (isClean bool) {
 	status, err := s.Admin.FleetStatus(s.Context(), api.StatusFilter{})
 	if err != nil {
@@ -266,7 +266,7 @@ func (s *siteSoak) attend() (isClean bool) {
 	}
 	firstSeen := map[string]time.Time{}
 	for _, item := range status.Attention {
-		if item.Kind == api.AttentionSecurityUpdates {
+		if item.Kind == api.AttentionSecurityUpdates || item.Kind == api.AttentionUnrequestedReboot {
 			continue
 		}
 		command := item.Command
