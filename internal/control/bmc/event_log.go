@@ -29,7 +29,7 @@ func (c *controller) EventLog(ctx context.Context) (api.LogBatch, error) {
 		log.Lines, log.Older = log.Lines[extra:], true
 	}
 	for i, l := range log.Lines {
-		l.Source, l.Message = c.redact(l.Source), c.redact(l.Message)
+		l.Message = c.redact(l.Message)
 		if l.Time.Year() <= 2000 { // a clock that was never set counts from the BMC's start, or from 2000
 			l.Time = time.Time{}
 		}
@@ -64,7 +64,7 @@ func (d *redfishDriver) eventLog(ctx context.Context) (log api.LogBatch, _ error
 		log.Older = log.Older || count > len(entries)
 		for _, e := range entries {
 			if !w.namesOtherHost(e.Message) {
-				log.Lines = append(log.Lines, e.asLine(baseName(service.Path)))
+				log.Lines = append(log.Lines, e.asLine(baseName(service.Path), d.Password))
 			}
 		}
 	}
@@ -75,9 +75,13 @@ func (d *redfishDriver) eventLog(ctx context.Context) (log api.LogBatch, _ error
 	return log, nil
 }
 
-func (e logEntry) asLine(logName string) api.LogLine {
+// asLine converts an entry. All its text is the BMC's own, so the password is removed wherever it occurs.
+func (e logEntry) asLine(logName, password string) api.LogLine {
 	created, _ := time.Parse(time.RFC3339, e.Created) // zero if it is unknown
 	message := cmp.Or(e.Message, strings.TrimSpace(e.SensorType+" "+e.EntryCode))
+	if password != "" {
+		message = strings.ReplaceAll(message, password, "[redacted]")
+	}
 	return api.LogLine{Time: created.UTC(), Source: logName, Priority: logPriorities[severityOf(e.Severity)], Message: message}
 }
 

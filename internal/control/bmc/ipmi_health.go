@@ -369,7 +369,8 @@ func parseEvent(entry []byte, sensors []sensor) (_ event, ok bool) {
 			source.name = fmt.Sprintf("%q", s.name)
 		}
 	}
-	offset, severity := source.faults().worst(1 << e.EventData.EventReadingOffset())
+	offset := e.EventData.EventReadingOffset()
+	_, severity := source.faults().worst(1 << offset)
 	found := event{
 		key:      fmt.Sprintf("%02x.%d", source.number, offset),
 		id:       hex.EncodeToString(entry),

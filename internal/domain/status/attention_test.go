@@ -267,6 +267,10 @@ func TestAttention(t *testing.T) {
 				{Ref: "file:/new", Text: "downloading", Since: f.AsOf.Add(-time.Second)},
 			}}
 		}, "job_slow|node n1|m001-id|node web01: file:/old: downloading|muster machine config report web01"},
+		{func(f *Fleet, _ *Records) {
+			f.UnrequestedReboots = map[string][]time.Time{"n1": {time.Date(2027, 1, 5, 3, 12, 0, 0, time.UTC)}}
+		}, "unrequested_reboot|node n1|m001-id|node web01: rebooted without a request from muster, and was back at 2027-01-05 03:12 UTC|" +
+			"muster machine logs web01 --previous"},
 		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{Withheld: "user:ops"} },
 			"access_withheld|node n1|m001-id|node web01: its declaration gives user:ops access that a later change revoked, so the agent withholds it; declare a new version, with or without that access|muster machine config report web01"},
 		{func(f *Fleet, _ *Records) {
