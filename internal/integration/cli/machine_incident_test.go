@@ -60,6 +60,10 @@ func TestOnlyUnrequestedRebootsAreReported(t *testing.T) {
 		}
 		testbed.WaitFor(t, "a new boot", func() bool { return bootID() != before })
 		f.WaitForNode("web1")
+		// A simulated machine can boot twice between two saves, which would count as one reboot.
+		if err := f.Dev.SaveLinks(t.Context()); err != nil {
+			t.Fatal(err)
+		}
 	}
 	const unrequested = "without a request from muster"
 	history := f.Succeed("machine history web1", "power cycle done by", "power off done by")

@@ -470,6 +470,9 @@ func (d *Dev) URL() string { return d.control.URL() }
 // Fleet returns the API, called as the first operator.
 func (d *Dev) Fleet() api.Fleet { return d.adminSession() }
 
+// SaveLinks stores the agents' latest polls now, which the control plane otherwise does within seconds.
+func (d *Dev) SaveLinks(ctx context.Context) error { return d.control.Delivery.SaveLinks(ctx) }
+
 // ArchiveAudit archives the audit log now, without waiting for its entries to reach the usual age.
 func (d *Dev) ArchiveAudit(ctx context.Context) error {
 	return d.control.Events.ArchiveAuditBefore(ctx, d.control.Core.Now())
