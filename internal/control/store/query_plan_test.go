@@ -31,7 +31,7 @@ comparison/machines comparison/settings comparison/acceptances
 burn-ins/count erasures/count serial/count serial/expire log-streams/count log-streams/expire expiry/windows expiry/windows-old traces/most
 fleet/holds fleet/seen-off lost-changes/clear lost-changes/list node-holds/add-all node-holds/count node-holds/restored recovery/close-windows recovery/revoke-tokens
 quorums/open quorums/open-names quorums/restore quorum-members/restore
-conditions/listed condition-checks/count
+conditions/listed condition-checks/count reports/nodes
 webhooks/list webhooks/list-all hooks/health webhook-deliveries/page nodes/attributes disks/attributes boot-records/attributes nodes/ids modules/names
 `)
 
