@@ -218,6 +218,7 @@ func Operations() []*Operation {
 		OpPowerStates,
 		OpMachinePower,
 		OpReadPower,
+		OpBMCLog,
 		OpRequestPower,
 		OpProbeBMC,
 		OpConfirmBMC,

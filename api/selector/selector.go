@@ -105,8 +105,15 @@ func (s Terms) Matches(valueOf func(key string) string) bool {
 	return true
 }
 
-// Accepts reports whether the given value of t.Key satisfies t. An empty value counts as absent.
-func (t Term) Accepts(value string) bool {
-	hasValue := value != "" && (t.Values == nil || slices.Contains(t.Values, value))
-	return hasValue != t.Negated
+// ValueSeparator separates the values of a key that has several, such as a machine's firmware versions.
+const ValueSeparator = "\n"
+
+// Accepts reports whether the given value or values of t.Key satisfy t. An empty value counts as absent.
+func (t Term) Accepts(values string) bool {
+	for value := range strings.SplitSeq(values, ValueSeparator) {
+		if value != "" && (t.Values == nil || slices.Contains(t.Values, value)) {
+			return !t.Negated
+		}
+	}
+	return t.Negated
 }

@@ -49,7 +49,7 @@ several documents. One key gives each its kind:
   boot_policy: {...}       the whole boot policy, as in "muster boot policy show -o yaml"
   expected_machine: {...}  a machine, with the columns of "muster machine import"
   budget: {...}            max_unavailable, domain, min_healthy_seconds and max_faulty
-  maintenance: {...}       windows, patch_selector and patch_no_reboot
+  maintenance: {...}       windows, patch_selector, patch_order and patch_no_reboot
 
 --prune also removes the modules, node labels and expected machines that the files
 omit, but only of the kinds that the files contain. Values, resources and settings of the

@@ -12,6 +12,7 @@ func splitBudget(b api.Budget) (api.BudgetConfiguration, api.MaintenanceConfigur
 		MaxUnavailable: &b.MaxUnavailable, Domain: &b.Domain, MinHealthySeconds: &b.MinHealthySeconds, MaxFaulty: &b.MaxFaulty,
 	}
 	schedule := api.MaintenanceConfiguration{Windows: []string{}, PatchSelector: &b.PatchSelector, PatchNoReboot: &b.PatchNoReboot}
+	schedule.PatchOrder = append([]string{}, b.PatchOrder...)
 	for _, w := range b.Windows {
 		schedule.Windows = append(schedule.Windows, api.MaintenanceWindows{w}.String())
 	}
@@ -33,6 +34,9 @@ func (a *application) applyBudget() error {
 		return nil
 	}
 	change := api.BudgetChange{PatchSelector: schedule.PatchSelector, PatchNoReboot: schedule.PatchNoReboot}
+	if schedule.PatchOrder != nil {
+		change.PatchOrder = &schedule.PatchOrder
+	}
 	if schedule.Windows != nil {
 		windows, err := api.ParseMaintenanceWindows(strings.Join(schedule.Windows, ";"))
 		if err != nil {

@@ -31,6 +31,8 @@ func TestDisruptiveCommandsShowTheirImpact(t *testing.T) {
 		"boot policy set",
 		// The planner decides what follows from giving up a resource.
 		"machine config resolve",
+		// muster cannot know what the operator's command does.
+		"machine ssh",
 		// The machine is idle.
 		"machine burn-in start", "machine burn-in cancel", "machine step run", "machine step cancel",
 		// It only adds services, on the server where it runs.
