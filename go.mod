@@ -68,6 +68,8 @@ require (
 	pgregory.net/rapid v1.3.0 // property tests
 )
 
+require github.com/yuin/goldmark v1.8.8
+
 require (
 	filippo.io/hpke v0.4.0 // indirect
 	github.com/BurntSushi/toml v1.6.0 // indirect

@@ -40,6 +40,8 @@ type FleetHealth struct {
 type PlacementStatus struct {
 	Health HealthStatus `json:"health,omitempty"`
 	Reason string       `json:"health_reason,omitempty"` // why it is not healthy
+	// FailedResources lists the placement's resources that failed in the agent's last apply.
+	FailedResources []resource.Ref `json:"failed_resources,omitempty"`
 	// DNS is empty if the fleet has no DNS module, or the placement has no port or is stopped.
 	DNS DNSStatus `json:"dns,omitempty"`
 	// HandOver summarizes the progress of the module's evacuate or forget command for this placement

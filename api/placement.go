@@ -140,6 +140,18 @@ type Placement struct {
 	State  PlacementState `json:"state"`
 }
 
+// PlacementName returns what people call a placement when its node is named beside it, as in "accounts on
+// web1". A module that runs on each node has placements whose stored name ends in twelve digits of the node's
+// ID, and is called by the module's name instead. Any other name, such as web-2, is returned unchanged.
+// Commands accept only the stored name.
+func PlacementName(storedName, module, nodeID string) string {
+	const digits = 12
+	if len(nodeID) >= digits && storedName == module+"-"+nodeID[len(nodeID)-digits:] {
+		return module
+	}
+	return storedName
+}
+
 // A PlacementRecord is a stored placement, which may no longer be in any blueprint.
 type PlacementRecord struct {
 	Placement

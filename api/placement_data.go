@@ -24,17 +24,20 @@ type PlacementData struct {
 func (d PlacementData) MayBeOn(disk string) bool { return d.AnyDisk || disk != "" && d.Disk == disk }
 
 // Title names the placement and its node.
-func (d PlacementData) Title() string { return d.Name + " on " + d.NodeName }
+func (d PlacementData) Title() string {
+	return PlacementName(d.Name, d.Module, d.Node) + " on " + d.NodeName
+}
 
 // Summary says on which node an ended placement left its data, and whether the data is retained.
 func (d PlacementData) Summary() string {
+	name := PlacementName(d.Name, d.Module, d.Node)
 	if d.Retained {
-		return d.Name + " left data on " + d.NodeName + ", to which it returns if module " + d.Module + " is deployed again"
+		return name + " left data on " + d.NodeName + ", to which it returns if module " + d.Module + " is deployed again"
 	}
 	if d.Reported {
 		return d.Module + " left data on " + d.NodeName + " that the restored database did not know (" + d.Name + ")"
 	}
-	return d.Name + " left abandoned data on " + d.NodeName
+	return name + " left abandoned data on " + d.NodeName
 }
 
 // ReleaseCommand returns the command, without the leading "muster", that gives up a placement's data.

@@ -80,10 +80,14 @@ type PlanLine struct {
 	Guest string `json:"guest,omitempty"`
 	// Attention is set on a line of PlanReport.Waits or Notes that needs a person to act. The fleet
 	// status lists such a line under "Needs attention", as an item of this kind. Need then describes
-	// the problem, Command is what the person can run, and Text contains both.
+	// the problem and its remedy in a whole sentence, and Command is what the person can run. A refusal
+	// has only Need, and only if the planner knows its remedy.
 	Attention AttentionKind `json:"attention,omitempty"`
 	Need      string        `json:"need,omitempty"`
 	Command   string        `json:"command,omitempty"`
+	// Turn is set if the node waits for its turn in a module's rollout that is progressing. It is the
+	// part of Text that says what for, so that the lines of many nodes can be shown as one.
+	Turn string `json:"turn,omitempty"`
 	// Forecast, if set, replaces Text in the preview of a change that an operator has not made yet,
 	// as in "the removal of node web1 will wait". It is not sent to clients.
 	Forecast string `json:"-"`
@@ -106,6 +110,7 @@ const (
 	PlanBeingRemoved       PlanReason = "being_removed"       // a reachable node has yet to stop and remove the placement
 	PlanNodeNotReady       PlanReason = "node_not_ready"      // no node has room, but one is initializing or is removing a replica
 	PlanAwaitsAcceptance   PlanReason = "awaits_acceptance"   // an admin must run "muster admin recovery accept" for the node
+	PlanUnhealthy          PlanReason = "unhealthy"           // the agent reports that the placement is unhealthy
 	PlanRetainedData       PlanReason = "retained_data"       // data that a removed module left behind keeps its node or disk from being removed
 )
 

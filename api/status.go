@@ -138,6 +138,9 @@ type AttentionItem struct {
 	Machine string `json:"machine,omitempty"`
 	Message string `json:"message"`
 	Command string `json:"command"` // what to run next
+	// CausedBy is set if the item is only a consequence of another. It is the Object of that item,
+	// whose kind is AttentionNodeDisconnected, AttentionRolloutHalted or AttentionPlacementUnhealthy.
+	CausedBy ObjectRef `json:"caused_by,omitzero"`
 	// Approval is set if Command approves the machine. It is the event that Command applies:
 	// approve or approve_setup.
 	Approval Event `json:"approval,omitempty"`

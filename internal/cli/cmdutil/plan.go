@@ -49,6 +49,14 @@ func (a *App) PrintPlanLines(w io.Writer, r api.PlanReport, doneLabel string) {
 	}
 }
 
+// OnePerTurn returns the waits with one line for the nodes that wait for their turn in a rollout, unless -o wide is given.
+func (a *App) OnePerTurn(waits []api.PlanLine) []api.PlanLine {
+	if a.Output == "wide" {
+		return waits
+	}
+	return display.OnePerTurn(waits)
+}
+
 // PrintBlueprintDiff prints d with a color for each kind of change.
 func (a *App) PrintBlueprintDiff(w io.Writer, d api.BlueprintDiff) {
 	colors := map[byte]Style{'+': Green, '-': Red, '~': Yellow}
@@ -78,7 +86,7 @@ func PrintExplanation(a *App, w io.Writer, x api.Explanation) {
 	} else {
 		fmt.Fprintln(w, "Next:")
 	}
-	a.PrintPlanReport(w, api.PlanReport{Done: x.Next, Waits: x.Waits, Refused: x.Refused, Notes: x.Notes})
+	a.PrintPlanReport(w, api.PlanReport{Done: x.Next, Waits: a.OnePerTurn(x.Waits), Refused: x.Refused, Notes: x.Notes})
 	if len(x.SuggestedActions) > 0 {
 		fmt.Fprintln(w, "\nSuggested actions:")
 	}

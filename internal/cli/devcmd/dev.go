@@ -36,7 +36,8 @@ run this in another shell:
   muster machine approve SIM00001
 
 Each machine has a Redfish BMC for "muster machine bmc confirm". Its address is in
-DIR/bmcs/NAME, where NAME is m01 for SIM00001. The password of its user admin is in DIR/bmc.password.
+DIR/bmcs/NAME. For SIM00001, NAME is m01, or r1-n07 with --demo, where a node's NAME is its
+hostname. The password of its user admin is in DIR/bmc.password.
 
 With --demo, the fleet is already in use: three racks with 18 nodes, five modules,
 three machines that await approval, and one unhealthy replica to diagnose. The nodes' BMCs

@@ -119,7 +119,7 @@ func formatHealth(a *cmdutil.App, v api.MachineView) cmdutil.Styled {
 	}
 	if x := v.Attention; x != nil && !display.StatusShows(v, x.Kind) {
 		parts = append(parts, strings.ReplaceAll(string(x.Kind), "_", " "))
-		style = cmdutil.Red
+		style = cmp.Or(cmdutil.StyleOf(display.Attention(x.Kind)), style)
 	}
 	return a.Colorize(style, cmp.Or(strings.Join(parts, ", "), "-"))
 }

@@ -189,7 +189,7 @@ func printRolloutDetail(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdu
 		"state", display.Rollout(d.Rollout), "reason", d.Reason, "override", override,
 		"progress", display.RolloutProgress(d.Rollout), "deferred", display.RolloutDeferred(d.Rollout),
 		"started", audit.Attribute(a.RelativeTime(&d.StartedAt), d.StartedBy), "last change", d.ProgressAt)
-	printRolloutPlacements(a, w, d.Placements)
+	printRolloutPlacements(a, w, d)
 	if d.Patch != nil {
 		printPatch(a, w, d)
 	} else {
@@ -198,7 +198,7 @@ func printRolloutDetail(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdu
 	printChecks(a, w, d.Nodes)
 	if len(d.Next)+len(d.Waits)+len(d.Refused) > 0 {
 		fmt.Fprintln(w)
-		a.PrintPlanReport(w, api.PlanReport{Done: d.Next, Waits: d.Waits, Refused: d.Refused})
+		a.PrintPlanReport(w, api.PlanReport{Done: d.Next, Waits: a.OnePerTurn(d.Waits), Refused: d.Refused})
 	}
 	if d.Stopped != "" && !d.State.Ended() {
 		a.Warn(w, "the rollout cannot advance because planning was paused by %s", d.Stopped)
@@ -206,11 +206,11 @@ func printRolloutDetail(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdu
 }
 
 // printRolloutPlacements prints a rollout's placements, starting with those that need attention.
-func printRolloutPlacements(a *cmdutil.App, w io.Writer, all []api.RolloutPlacement) {
-	rows := cmdutil.Rows(display.RolloutPlacements(all), func(p api.RolloutPlacement) []any {
-		return []any{p.Name, p.Node, p.Version, p.Progress, cmdutil.Plain(p.Reason)}
+func printRolloutPlacements(a *cmdutil.App, w io.Writer, d api.RolloutDetail) {
+	rows := cmdutil.Rows(display.RolloutPlacements(d.Placements), func(p api.RolloutPlacement) []any {
+		return []any{p.Node, api.PlacementName(p.Name, d.Module, p.NodeID), p.Version, p.Progress, cmdutil.Plain(p.Reason)}
 	})
-	printRolloutTable(a, w, []string{"PLACEMENT", "NODE", "VERSION", "PROGRESS", "REASON"}, rows)
+	printRolloutTable(a, w, []string{"NODE", "PLACEMENT", "VERSION", "PROGRESS", "REASON"}, rows)
 }
 
 // printRolloutTable prints the first cmdutil.MaxRows rows, or all of them with -o wide, after a blank

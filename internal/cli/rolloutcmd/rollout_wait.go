@@ -287,7 +287,7 @@ func currentSteps(d api.RolloutDetail) (steps []string) {
 		if !isBeingUpdated(p) {
 			continue
 		}
-		step := fmt.Sprintf("%s is %s", p.Name, p.Progress)
+		step := fmt.Sprintf("%s is %s", display.PlacementTitle(p.Name, d.Module, p.NodeID, p.Node), p.Progress)
 		if p.Reason != "" {
 			step += " (" + p.Reason + ")"
 		}
@@ -341,7 +341,7 @@ func checkCompletedRollout(a *cmdutil.App, d api.RolloutDetail) (pending string,
 		case api.ProgressUnhealthy:
 			return "", unhealthyPlacementError(d, p)
 		default:
-			pending = cmp.Or(pending, strings.TrimSuffix(fmt.Sprintf("%s on %s, which is %s: %s", p.Name, p.Node, p.Progress, p.Reason), ": "))
+			pending = cmp.Or(pending, strings.TrimSuffix(fmt.Sprintf("%s, which is %s: %s", withNode(d, p), p.Progress, p.Reason), ": "))
 		}
 	}
 	if pending != "" {
@@ -351,16 +351,21 @@ func checkCompletedRollout(a *cmdutil.App, d api.RolloutDetail) (pending string,
 		// No placement could be verified. Fail only if that lasts, because the nodes may just be rebooting,
 		// or reconnecting after the control plane was restored.
 		p := deferred[0]
-		return "", cmdutil.MayPass(fmt.Sprintf("%s on %s: %s", p.Name, p.Node, p.Reason), unhealthyPlacementError(d, p))
+		return "", cmdutil.MayPass(fmt.Sprintf("%s: %s", withNode(d, p), p.Reason), unhealthyPlacementError(d, p))
 	}
 	for _, p := range append(deferred, stopped...) {
-		a.Warn(a.Stderr, "%s on %s was not verified: %s", p.Name, p.Node, p.Reason)
+		a.Warn(a.Stderr, "%s was not verified: %s", withNode(d, p), p.Reason)
 	}
 	return "", nil
 }
 
+// withNode names a placement of a rollout and its node.
+func withNode(d api.RolloutDetail, p api.RolloutPlacement) string {
+	return api.PlacementName(p.Name, d.Module, p.NodeID) + " on " + p.Node
+}
+
 func unhealthyPlacementError(d api.RolloutDetail, p api.RolloutPlacement) error {
-	return cmdutil.WithHint(fmt.Errorf("module %s is not healthy: %s on %s: %s", d.Module, p.Name, p.Node, p.Reason), "muster rollout status "+d.Module)
+	return cmdutil.WithHint(fmt.Errorf("module %s is not healthy: %s: %s", d.Module, withNode(d, p), p.Reason), "muster rollout status "+d.Module)
 }
 
 func planningStoppedError(by string) error {

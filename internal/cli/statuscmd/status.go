@@ -29,7 +29,8 @@ next. Modules that should run and have no available placement come first. Then c
 urgency: degraded pools, missing disks, modules below their minimum, disconnected nodes
 with what they took down, failed applies and setups, rollouts that do not advance, and
 machines that await approval. The table shows every module that is down, and ten items
-of each other kind; the other output formats have them all.
+of each other kind, with one item for each cause. The other output formats have them all,
+and mark a consequence with caused_by.
 
 The exit code is 0 whenever the status could be read. A read-only key is enough.`,
 		Example: `  muster status
@@ -59,12 +60,13 @@ func printFleetStatus(ctx context.Context, a *cmdutil.App, w io.Writer, s api.Fl
 		fmt.Fprintf(w, "\n%s\n", a.Colorize(cmdutil.Green, "Nothing needs attention."))
 		return
 	}
-	total := display.Total(s.AttentionTotals)
+	items, totals := display.OnePerCause(s.Attention, s.AttentionTotals)
+	total := display.Total(totals)
 	fmt.Fprintf(w, "\n%s\n", a.Colorize(cmdutil.Yellow, fmt.Sprintf("Needs attention (%d):", total)))
-	for _, item := range s.Attention {
+	for _, item := range items {
 		fmt.Fprintf(w, "  %s: %s\n      %s\n", a.Colorize(cmdutil.Bold, item.Subject), display.Clean(item.Message), display.Clean(item.Command))
 	}
-	printOmitted(w, total-len(s.Attention))
+	printOmitted(w, total-len(items))
 }
 
 // printInProgress lists the running setups, the agents' jobs and the progressing rollouts. A rollout that is

@@ -115,7 +115,8 @@ func foreignTable(node api.NodeDetail) *table {
 // machineNotices returns the warnings and work in progress that go at the top of a machine's page.
 // node is the zero value if the machine has no node.
 func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notices []component) {
-	for _, a := range m.AttentionItems {
+	items, _ := display.OnePerCause(m.AttentionItems, nil)
+	for _, a := range items {
 		i := attentionItem(r, a)
 		n := notice{Tone: i.Tone, Title: i.Title.Text, Text: i.Text, Command: i.Command, Buttons: i.Buttons}
 		if a.Kind == api.AttentionAwaitingApproval {
@@ -186,6 +187,8 @@ func identityProperties(m api.MachineDetail) properties {
 	registration := orZero(m.RegistrationRecord)
 	incumbent := orZero(m.Identity).Incumbent // the known machine whose identity this one also reports, if any
 	return properties{
+		{"Operating system", text(m.OS)},
+		{"Kernel", text(m.Kernel)},
 		{"Model", text(machineModel(m.MachineView))},
 		{"Serial number", mono(m.Serial)},
 		{"UUID", mono(m.UUID)},

@@ -177,7 +177,7 @@ func machineNameCell(m *api.MachineView) value {
 func machineStatusCell(m *api.MachineView) value {
 	status := machineStatus(*m)
 	if a := m.Attention; a != nil && !display.StatusShows(*m, a.Kind) {
-		status.Warning = stateLabel(m.Attention.Kind)
+		status.Warning, status.WarningTone = stateLabel(a.Kind), display.Attention(a.Kind)
 	}
 	return status
 }

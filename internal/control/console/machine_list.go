@@ -137,7 +137,7 @@ func newRackView(machines []api.MachineView, pager *table) rackView {
 		}
 		u := rackUnit{m.ID, m.Name, stateLabel(m.Status), display.MachineStatus(m.Status).Severity}
 		if a := m.Attention; a != nil && a.Severity != api.SeverityInfo && !display.StatusShows(m, a.Kind) {
-			u.Status, u.Tone = stateLabel(a.Kind), display.Danger
+			u.Status, u.Tone = stateLabel(a.Kind), display.Attention(a.Kind)
 		}
 		last := &v.Racks[len(v.Racks)-1]
 		last.Units = append(last.Units, u)

@@ -94,7 +94,7 @@ func followModuleLogs(r *request, module string, q api.LogQuery, send func(...lo
 	for _, p := range all {
 		sendNamed := func(events ...logEvent) error {
 			for i := range events {
-				events[i].Text = clean(cmp.Or(p.Name, p.ID)) + "  " + events[i].Text
+				events[i].Text = clean(cmp.Or(placementTitle(p), p.ID)) + "  " + events[i].Text
 			}
 			writing.Lock()
 			defer writing.Unlock()

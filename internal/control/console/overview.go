@@ -65,7 +65,8 @@ func limitedOverview(r *request, p *page, s api.FleetStatus) *page {
 
 func attentionCard(r *request, s api.FleetStatus) card {
 	c := card{Title: "Needs attention"}
-	total := display.Total(s.AttentionTotals)
+	items, totals := display.OnePerCause(s.Attention, s.AttentionTotals)
+	total := display.Total(totals)
 	if total == 0 {
 		c.Body = []component{itemList{{Tone: display.Good, Text: "Nothing needs attention."}}}
 		return c
@@ -75,18 +76,22 @@ func attentionCard(r *request, s api.FleetStatus) card {
 	const maxPerKind = 3
 	var list itemList
 	shown := map[api.AttentionKind]int{}
-	for _, a := range s.Attention {
-		shown[a.Kind]++
+	hasLink := map[api.AttentionKind]bool{}
+	for _, a := range items {
+		// An outage is never left out, even as a consequence, which has raised the severity of its cause.
+		isOutage := a.Kind == api.AttentionModuleDown || a.Severity != a.Kind.Severity()
 		switch {
-		case shown[a.Kind] <= maxPerKind, a.Kind == api.AttentionModuleDown, r.query("attention") == "more":
+		case shown[a.Kind] < maxPerKind, isOutage, r.query("attention") == "more":
+			shown[a.Kind]++
 			list = append(list, attentionItem(r, a))
-		case shown[a.Kind] == maxPerKind+1:
-			hidden := s.AttentionTotals[string(a.Kind)] - maxPerKind
+		case !hasLink[a.Kind]:
+			hasLink[a.Kind] = true
+			hidden := totals[string(a.Kind)] - shown[a.Kind]
 			more := link(fmt.Sprintf("%d more: %s", hidden, strings.ToLower(stateLabel(a.Kind))), "/?attention=more")
 			if a.Machine != "" {
 				more.Href = "/machines?attention=true"
 			}
-			list = append(list, item{Tone: display.SeverityOf(a.Severity), Title: more})
+			list = append(list, item{Tone: display.Attention(a.Kind), Title: more})
 		}
 	}
 	c.Note, c.Body = api.Count(total, "item"), []component{list}
@@ -96,9 +101,9 @@ func attentionCard(r *request, s api.FleetStatus) card {
 // attentionItem shows something that needs attention, with the button or command for the next step.
 func attentionItem(r *request, a api.AttentionItem) item {
 	i := item{
-		Tone:  display.SeverityOf(a.Severity),
-		Title: link(sentenceCase(a.Subject), objectHref(a.Object)),
-		Text:  sentence(a.Message),
+		Tone:  display.Attention(a.Kind),
+		Title: link(sentenceCase(withoutShortIDs(a.Subject)), objectHref(a.Object)),
+		Text:  attentionText(a),
 	}
 	switch {
 	case a.Approval == lifecycle.Approve:
@@ -143,6 +148,15 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{linkButton("Diagnose", i.Title.Href)}
 	}
 	return i
+}
+
+// attentionText returns the message of an item as a sentence. A module's name at its start keeps its case.
+func attentionText(a api.AttentionItem) string {
+	message := withoutShortIDs(a.Message)
+	if firstWord, _, _ := strings.Cut(message, " "); a.Subject == "module "+firstWord {
+		return strings.TrimSuffix(message, ".") + "."
+	}
+	return sentence(message)
 }
 
 func objectHref(o api.ObjectRef) string {
@@ -218,7 +232,7 @@ func healthTiles(s api.FleetStatus) tiles {
 }
 
 // countProblems counts the attention items about the given kinds of object. It leaves out informational
-// items, such as pending approvals. tone is Danger if any item is critical, and otherwise Warning.
+// items, such as pending approvals. tone is Danger if any item has that color, and otherwise Warning.
 func countProblems(s api.FleetStatus, about []api.RefKind) (n int, tone display.Severity) {
 	tone = display.Warning
 	// s.Attention lists only some items of each AttentionKind, while s.AttentionTotals counts them all.
@@ -239,7 +253,7 @@ func countProblems(s api.FleetStatus, about []api.RefKind) (n int, tone display.
 		}
 		n += 1 + unlisted[string(a.Kind)]
 		delete(unlisted, string(a.Kind))
-		if a.Severity == api.SeverityCritical {
+		if display.Attention(a.Kind) == display.Danger {
 			tone = display.Danger
 		}
 	}

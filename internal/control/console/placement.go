@@ -38,15 +38,15 @@ func placementTable(r *request, f api.PlacementFilter) (*table, error) {
 		return cmp.Or(
 			urgency(b)-urgency(a),
 			cmp.Compare(a.Module, b.Module),
-			len(a.Name)-len(b.Name), // web-2 comes before web-10
-			cmp.Compare(a.Name, b.Name),
+			len(placementTitle(a))-len(placementTitle(b)), // web-2 comes before web-10
+			cmp.Compare(placementTitle(a), placementTitle(b)),
 			b.CreatedAt.Compare(a.CreatedAt),
 		)
 	})
 	for _, p := range placements.Items {
 		t.add(
 			p.ID,
-			placementLink(p.ID, p.Name),
+			placementLink(p.ID, placementTitle(p)),
 			moduleLink(p.Module),
 			versionLink(p.Module, p.Version),
 			nodeLink(p.NodeID, p.NodeName),
@@ -66,6 +66,16 @@ func placementTable(r *request, f api.PlacementFilter) (*table, error) {
 		t.removeColumn("Node")
 	}
 	return t.paginate(r, placements.Next), nil
+}
+
+// placementTitle returns a name such as "web-2" or "accounts on web1" for a placement from a list.
+func placementTitle(p api.PlacementRecord) string {
+	return display.PlacementTitle(p.Name, p.Module, p.NodeID, p.NodeName)
+}
+
+// placementDetailTitle is like placementTitle, for a placement that was read by itself.
+func placementDetailTitle(d api.PlacementDetail) string {
+	return display.PlacementTitle(d.Name, d.Module, d.NodeID, cmp.Or(d.NodeName, d.Hostname))
 }
 
 func placementLink(id, name string) value {
@@ -102,7 +112,7 @@ func handOverNotices(all ...api.HandOverStatus) (notices []component) {
 	for _, h := range all {
 		n := notice{
 			Tone:    display.Busy,
-			Title:   h.Name,
+			Title:   display.PlacementTitle(h.Name, h.Module, h.Node, withoutShortIDs(h.NodeName)),
 			Text:    h.Summary(),
 			Buttons: []button{linkButton("Explain", href("/placements", h.Placement, "explanation"))},
 		}
@@ -213,7 +223,7 @@ func placementTab(build func(r *request, p *page, d api.PlacementDetail) error) 
 		if len(listed.Items) == 1 {
 			d.PlacementRecord = listed.Items[0]
 		}
-		self := placementLink(d.ID, d.Name).linkedTo(href("/placements", r.PathValue("id")))
+		self := placementLink(d.ID, placementDetailTitle(d)).linkedTo(href("/placements", r.PathValue("id")))
 		p := &page{
 			Parent:   link("Placements", "/placements"),
 			Title:    self.Text,
@@ -257,7 +267,7 @@ func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 		})
 	}
 	for _, w := range orZero(d.Health).Warnings {
-		p.add(warningNotice(w, d.Name, r.now))
+		p.add(warningNotice(w, placementDetailTitle(d), r.now))
 	}
 	if progress := orZero(target.Progress); progress.Overdue != "" {
 		p.add(notice{
@@ -281,7 +291,7 @@ func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 		replaces = placementLink(target.Replaces, "")
 		// The replaced placement may have been purged. The link then shows only its ID.
 		if old, err := r.api.Placement(r.ctx, target.Replaces); err == nil {
-			replaces = placementLink(old.ID, old.Name)
+			replaces = placementLink(old.ID, placementDetailTitle(old))
 		}
 	}
 	if target.Unverified != nil && target.Declared() {
@@ -312,6 +322,7 @@ func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 			{"Transient disk", mono(cmp.Or(target.TransientIdentity, d.Transient)).linkedTo(disks)},
 			{"Replaces", replaces},
 			{"Created", at(d.CreatedAt)},
+			{"Name in commands", mono(d.Name)},
 			{"ID", mono(d.ID)},
 		}.withoutEmpty()),
 	})
@@ -425,7 +436,7 @@ func hookCallTable(calls []api.HookCall, ifEmpty empty) *table {
 		}
 		t.add(
 			c.ID,
-			placementLink(c.Placement, c.Name),
+			placementLink(c.Placement, display.PlacementTitle(c.Name, c.Module, c.Node, c.NodeName)),
 			mono(c.Receiver),
 			state,
 			nodeLink(c.Node, c.NodeName),

@@ -20,7 +20,7 @@ var placementActions = []*action{{
 			return err
 		}
 		d.Title = "Give up the data of"
-		d.Subject = p.Name
+		d.Subject = placementDetailTitle(p)
 		d.Submit = "Give up"
 		d.Text = "The placement leaves its node although no copy of its data is known, and a replacement starts empty. " +
 			"Nothing is erased."
@@ -31,7 +31,7 @@ var placementActions = []*action{{
 		d.Revision = string(p.State)
 		d.namedConfirmation("abandon-"+p.Module, "module's name", p.Module)
 		d.Command = command("module", "release", p.ID)
-		d.Done = "Gave up the data of " + p.Name
+		d.Done = "Gave up the data of " + placementDetailTitle(p)
 		d.Run = func(ctx context.Context) error {
 			return errorOf(r.api.ReleaseData(ctx, p.Module, api.ReleaseDataRequest{Placement: p.ID}))
 		}
@@ -116,12 +116,12 @@ func buildPlacementRequest(
 	if err != nil {
 		return err
 	}
-	d.Subject = p.Name
+	d.Subject = placementDetailTitle(p)
 	d.Command = command("module", string(what), p.ID)
-	d.Done = "Requested the " + string(what) + " of " + p.Name
+	d.Done = "Requested the " + string(what) + " of " + placementDetailTitle(p)
 	if cancel {
 		d.Command = command("module", string(what), p.ID, "--cancel")
-		d.Done = "Canceled the " + string(what) + " of " + p.Name
+		d.Done = "Canceled the " + string(what) + " of " + placementDetailTitle(p)
 	}
 	d.Run = func(ctx context.Context) error { return errorOf(send(ctx, p.ID)) }
 	return nil

@@ -26,13 +26,16 @@ func planSentences(lines []api.PlanLine) (sentences []string) {
 // reportItems lists the lines of a planner's report by kind, starting with those that need an operator.
 // doneTitle is the heading for report.Done.
 func reportItems(report api.PlanReport, doneTitle string) (items itemList) {
+	needs := explain.Lines(report.Waits, func(l api.PlanLine) bool { return l.Attention != "" })
+	waits := explain.Lines(report.Waits, func(l api.PlanLine) bool { return l.Attention == "" })
 	for _, kind := range []struct {
 		tone  display.Severity
 		title string
 		lines []api.PlanLine
 	}{
 		{display.Danger, "Needs an operator", report.Refused},
-		{display.Warning, "Waiting", report.Waits},
+		{display.Warning, "Waiting for an operator", needs},
+		{display.Busy, "Waiting", display.OnePerTurn(waits)}, // these end by themselves
 		{display.Busy, doneTitle, report.Done},
 		{display.Neutral, "Notes", report.Notes},
 	} {

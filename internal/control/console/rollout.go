@@ -268,17 +268,17 @@ func rolloutPlacementTable(r *request, d api.RolloutDetail) *table {
 	t := newTable(empty{
 		Title: "No placements",
 		Text:  "Only a module's latest rollout lists its placements.",
-	}, "Placement", "Progress", "Version", "Node")
+	}, "Node", "Placement", "Progress", "Version")
 	if !d.State.Ended() {
 		t.Empty.Text = "The planner has not created any yet."
 	}
 	for _, p := range pageOf(r, t, display.RolloutPlacements(d.Placements)) {
 		t.add(
 			p.ID,
-			placementLink(p.ID, p.Name),
+			nodeLink(p.NodeID, p.Node),
+			placementLink(p.ID, api.PlacementName(p.Name, d.Module, p.NodeID)),
 			stageBadge(p.Progress, p.Reason),
 			versionLink(d.Module, p.Version),
-			nodeLink(p.NodeID, p.Node),
 		)
 	}
 	return t

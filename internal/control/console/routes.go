@@ -10,7 +10,7 @@ import (
 type route struct {
 	build pageFunc
 	// needs is the most restricted of the API operations that the page cannot do without. Only operators
-	// who may call that operation see links to the page.
+	// who may call that operation see links to the page. It is nil if the page calls none.
 	needs *api.Operation
 }
 
@@ -98,6 +98,8 @@ func allPages() map[string]route {
 		"/webhooks":                   {webhooksPage, api.OpWebhooks},
 		"/webhooks/{name}":            {webhookPage, api.OpWebhooks},
 		"/webhooks/{name}/{delivery}": {webhookDeliveryPage, api.OpWebhookDelivery},
+
+		documentationPath + "{name...}": {documentationPage, nil},
 	}
 }
 

@@ -22,6 +22,8 @@ type value struct {
 	Time    time.Time
 	Chips   []string
 	Bar     *bar
+
+	WarningTone display.Severity // the color of Warning; the default is Danger
 }
 
 func (value) template() string { return "value" }

@@ -62,6 +62,14 @@ func (op Operations) Explain(ctx context.Context, kind api.Subject, id string) (
 		return api.Explanation{}, err
 	}
 
+	if facts.Placed != nil {
+		health, err := op.FleetHealth(ctx)
+		if err != nil {
+			return api.Explanation{}, err
+		}
+		facts.PlacedStatus = health.Placements[facts.Placed.ID]
+	}
+
 	x := explain.Fleet(facts)
 	if kind == api.SubjectNode {
 		// If the node is disconnected, add what an operator can do about that.

@@ -193,10 +193,10 @@ func RolloutDeferred(r api.Rollout) string {
 
 // RolloutPlacements returns a copy of the given placements, sorted so that those that need attention come first.
 func RolloutPlacements(all []api.RolloutPlacement) []api.RolloutPlacement {
-	byName := slices.SortedFunc(slices.Values(all), func(a, b api.RolloutPlacement) int { // web-2 before web-10
-		return cmp.Or(len(a.Name)-len(b.Name), strings.Compare(a.Name, b.Name))
+	byNode := slices.SortedFunc(slices.Values(all), func(a, b api.RolloutPlacement) int { // web2 before web10
+		return cmp.Or(len(a.Node)-len(b.Node), strings.Compare(a.Node, b.Node), len(a.Name)-len(b.Name), strings.Compare(a.Name, b.Name))
 	})
-	return sortedByStage(byName, func(p api.RolloutPlacement) api.PlacementProgress { return p.Progress },
+	return sortedByStage(byNode, func(p api.RolloutPlacement) api.PlacementProgress { return p.Progress },
 		api.ProgressUnhealthy, api.ProgressStarting, api.ProgressVerifying, api.ProgressDeferred,
 		api.ProgressStopped, api.ProgressPending, api.ProgressVerified)
 }

@@ -59,6 +59,16 @@ func LabelPairs(labels map[string]string) (pairs []string) {
 	return pairs
 }
 
+// PlacementTitle returns a placement's name for a place that does not show its node, such as "web-2" or
+// "accounts on web1". The argument node is the node's display name; without it, the stored name is returned.
+func PlacementTitle(storedName, module, nodeID, node string) string {
+	name := api.PlacementName(storedName, module, nodeID)
+	if name == storedName || node == "" {
+		return storedName
+	}
+	return name + " on " + node
+}
+
 // ImageName returns an image's name, followed by "(replaced)" if the name now belongs to another image.
 func ImageName(i api.Image) string {
 	if i.Replaced {

@@ -19,6 +19,7 @@ type FleetInput struct {
 	OnDisk         []api.PlacementRecord // active placements on the disk's node
 	Pool           *inventory.Pool       // the pool of the disk's node, or nil if it is unknown
 	Placed         *api.PlacementDetail  // set when explaining a placement
+	PlacedStatus   api.PlacementStatus   // the health of that placement
 	DesiredVersion int64                 // desired version of the placement's module, or 0
 	Remedies       []string              // commands for the problems in the agent's last report; see Remedies
 	Reverted       string                // what the agent has reverted, if anything
@@ -59,6 +60,9 @@ func Fleet(in FleetInput) api.Explanation {
 	}
 	x.LastChange = in.LastChange
 	x.Next, x.Waits, x.Refused, x.Notes = planLines(in.Preview, in.Last, about)
+	if in.Placed != nil {
+		omitRepeatedErrors(&x, map[string]bool{x.ID: in.showsFailure()})
+	}
 
 	// Add what the node is waiting for that the planner's report does not mention.
 	if slices.ContainsFunc(in.Node.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandRetire }) {
@@ -132,10 +136,17 @@ func Lines(all []api.PlanLine, about func(api.PlanLine) bool) (found []api.PlanL
 	return found
 }
 
+// showsFailure reports whether the status lines of the placement say why it is unhealthy.
+func (in *FleetInput) showsFailure() bool {
+	h := in.Placed.Health
+	hasFailedProbe := h != nil && h.Unknown == "" && !h.Healthy
+	return hasFailedProbe && in.PlacedStatus.Health == api.Unhealthy && in.PlacedStatus.Reason != ""
+}
+
 // describePlacement returns the status lines of a placement: its state, version and health, and its node's agent.
 func (in *FleetInput) describePlacement() (lines []string) {
 	p := in.Placed
-	name := cmp.Or(p.Name, p.ID)
+	name := api.PlacementName(cmp.Or(p.Name, p.ID), p.Module, p.NodeID)
 	lines = append(lines, fmt.Sprintf("%s has been %s since %s on node %s",
 		name, p.State, formatTime(p.ChangedAt), in.Node.Title()))
 	lines = append(lines, Target(p.Target))
@@ -154,7 +165,11 @@ func (in *FleetInput) describePlacement() (lines []string) {
 		lines = append(lines, fmt.Sprintf("it has the desired version %d of module %s", p.Version, p.Module))
 	}
 	if h := p.Health; h != nil {
-		lines = append(lines, "the agent "+Health(*h))
+		result := *h
+		if in.showsFailure() {
+			result.Reason = in.PlacedStatus.Reason // a resource that failed says more than the probe that failed after it
+		}
+		lines = append(lines, "the agent "+Health(result))
 		for _, w := range h.Warnings {
 			lines = append(lines, "its module reports the "+w.String())
 		}

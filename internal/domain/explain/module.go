@@ -3,7 +3,9 @@ package explain
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 
 	"muster.internal/api"
 )
@@ -34,6 +36,11 @@ func Module(in ModuleInput) api.Explanation {
 	}
 	x.SuggestedActions = in.explainUnknownNodes()
 	x.Next, x.Waits, x.Refused, x.Notes = planLines(in.Preview, in.Last, func(l api.PlanLine) bool { return l.Module == in.Name })
+	shown := map[string]bool{}
+	for _, p := range in.Placements {
+		shown[p.ID] = p.Status != nil && p.Status.Reason != ""
+	}
+	omitRepeatedErrors(&x, shown)
 	return x
 }
 
@@ -90,7 +97,7 @@ func (in *ModuleInput) describePlacements() (lines []string) {
 			}
 		}
 		lines = append(lines, fmt.Sprintf("%s on %s has version %d and is %s",
-			cmp.Or(p.Name, p.ID), cmp.Or(p.NodeName, p.NodeID), p.Version, state))
+			api.PlacementName(cmp.Or(p.Name, p.ID), p.Module, p.NodeID), cmp.Or(p.NodeName, p.NodeID), p.Version, state))
 	}
 	if more := len(all) - len(lines); more > 0 {
 		lines = append(lines, fmt.Sprintf("it has %d more; see muster module placements %s", more, in.Name))
@@ -131,4 +138,27 @@ func planLines(preview api.PlanReport, last *api.PlanRun, isRelevant func(api.Pl
 		preview.Refused = slices.Concat(preview.Refused, LinesExcept(last.Report.Refused, preview.Refused))
 	}
 	return Lines(preview.Done, isRelevant), Lines(preview.Waits, isRelevant), Lines(preview.Refused, isRelevant), Lines(preview.Notes, isRelevant)
+}
+
+// omitRepeatedErrors removes from x what repeats the errors in its status lines. shown is true for the IDs of the
+// placements whose error is there.
+func omitRepeatedErrors(x *api.Explanation, shown map[string]bool) {
+	isRepeat := func(l api.PlanLine) bool {
+		return shown[l.Placement] && l.Reason == api.PlanUnhealthy && l.Attention == ""
+	}
+	x.Waits, x.Notes = slices.DeleteFunc(x.Waits, isRepeat), slices.DeleteFunc(x.Notes, isRepeat)
+	if !slices.Contains(slices.Collect(maps.Values(shown)), true) {
+		return
+	}
+	for i, halt := range x.Refused {
+		if halt.Reason != api.PlanRolloutHalted || halt.Need == "" {
+			continue
+		}
+		x.Refused[i].Text = halt.Need
+		if x.LastChange != nil { // if the halt was the last change, the refusal begins with the same words
+			change := *x.LastChange
+			change.Lines = slices.DeleteFunc(slices.Clone(change.Lines), func(l api.PlanLine) bool { return strings.HasPrefix(halt.Text, l.Text) })
+			x.LastChange = &change
+		}
+	}
 }

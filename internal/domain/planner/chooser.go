@@ -200,9 +200,12 @@ func (c *chooser) commitChoice() {
 }
 
 // explainShortage summarizes why no node can take another replica.
-func (c *chooser) explainShortage() string {
+func (c *chooser) explainShortage() string { return c.p.summarizeRejections(c.rejections()) }
+
+// rejections returns a function that says why the node with an index cannot take another replica.
+func (c *chooser) rejections() func(node int) rejection {
 	count := c.replicaCounts()
-	return c.p.summarizeRejections(func(i int) rejection { return c.rejectReason(&c.p.nodes[i], count[i]) })
+	return func(i int) rejection { return c.rejectReason(&c.p.nodes[i], count[i]) }
 }
 
 // withShortageReason completes the subject of a refusal which says that no node can take another replica.

@@ -210,7 +210,7 @@ func (p *plan) clientWait(l *leaver, r placementRef) (reason string, needsPerson
 	key := p.inputsInUse(pl).listKey(l.pl.Module)
 	isCurrent, hasLive := p.inspectList(l, r, key)
 	isPeer := pl.Module == l.pl.Module
-	client := pl.Name + " on " + n.title()
+	client := n.nameOf(pl) + " on " + n.title()
 	listIsComing := "waiting for " + client + " to get the new list of " + l.pl.Module
 	if !isPeer && p.isTakingList(n, r.at, key) {
 		return listIsComing, false
@@ -231,8 +231,9 @@ func (p *plan) clientWait(l *leaver, r placementRef) (reason string, needsPerson
 	case hasLive:
 		return "", false
 	case !n.input.Disconnected:
-		p.reportNeed(l.n.subjectOf(&l.pl), api.AttentionPlanWaiting, command, clientHoldsStop, l.pl.Name, l.n.title(), client, obstacle)
-		return fmt.Sprintf("%s knows no other live address of %s, and %s; to go on: muster %s", client, l.pl.Module, obstacle, command), true
+		resume := remedy{"resume it", command}
+		p.reportNeed(l.n.subjectOf(&l.pl), api.AttentionPlanWaiting, resume, clientHoldsStop, l.pl.Name, l.n.title(), client, obstacle)
+		return fmt.Sprintf("%s knows no other live address of %s, and %s", client, l.pl.Module, obstacle) + resume.withCommand(), true
 	case p.hasPassed(n.input.LastContact.Add(reconnectTimeout)):
 		return "", false
 	}

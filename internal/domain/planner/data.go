@@ -104,7 +104,7 @@ func (p *plan) reportReleaseNeeded(n *node, pl *api.BlueprintPlacement, reason s
 		if pl.Retained {
 			about.reason = api.PlanRetainedData
 		}
-		p.reportNeed(about, api.AttentionDataWaiting, api.ReleaseCommand(pl.ID),
+		p.reportNeed(about, api.AttentionDataWaiting, releaseRemedy(pl.ID),
 			dataNeedsRelease, pl.Name, n.title(), reason)
 	}
 	return reason
@@ -185,7 +185,7 @@ func (p *plan) retainedBlocker(n *node, disk string) (first string) {
 		if pl.Retained && isSelected && blueprint.HasData(pl, p.versionOf(pl)) {
 			p.reportReleaseNeeded(n, pl, "the data that it left blocks a removal; deploy module "+pl.Module+" again")
 			if first == "" {
-				first = "it has data that " + pl.Name + " left behind"
+				first = "it has data that " + n.nameOf(pl) + " left behind"
 			}
 		}
 	}
@@ -194,7 +194,7 @@ func (p *plan) retainedBlocker(n *node, disk string) (first string) {
 	}
 	for _, d := range blueprint.DataOn(n.planned.ReportedData, disk) {
 		about := subject{node: d.Node, disk: disk, reason: api.PlanRetainedData}
-		p.reportNeed(about, api.AttentionDataWaiting, api.ReleaseCommand(d.Placement),
+		p.reportNeed(about, api.AttentionDataWaiting, releaseRemedy(d.Placement),
 			dataNeedsRelease, d.Name, n.title(), "the data that "+d.Module+" left blocks a removal")
 		first = cmp.Or(first, "it has data that "+d.Module+" left behind")
 	}

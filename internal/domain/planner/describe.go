@@ -180,7 +180,7 @@ func (p *plan) unappliedLabel(n *node, at int, isSelected func(input string) boo
 	for _, label := range inputs.requiredLabels {
 		if isSelected(module.LabelPrefix+label) && n.input.Labels[label] == "" && !pl.HasEnded() {
 			r.Inputs = []string{module.LabelPrefix + label}
-			r.State, r.Reason = api.RolloutHalted, deletedLabelKept.render([]any{pl.Name, n.title(), label})
+			r.State, r.Reason = api.RolloutHalted, deletedLabelKept.render([]any{n.nameOf(pl), n.title(), label})
 			return r, true
 		}
 	}
@@ -193,10 +193,10 @@ func (p *plan) unappliedLabel(n *node, at int, isSelected func(input string) boo
 			continue
 		}
 		r.Inputs = []string{module.LabelPrefix + label}
-		r.State, r.Reason = api.RolloutProgressing, pl.Name+" has yet to be verified on "+n.title()
+		r.State, r.Reason = api.RolloutProgressing, n.nameOf(pl)+" has yet to be verified on "+n.title()
 		if failure := p.verificationFailure(desired, n, at); failure != "" {
 			r.State, r.FailedPlacement = api.RolloutHalted, pl.ID
-			r.Reason = fmt.Sprintf("%s on %s failed: %s", pl.Name, n.title(), failure)
+			r.Reason = fmt.Sprintf("%s on %s failed: %s", n.nameOf(pl), n.title(), failure)
 		}
 		return r, true
 	}
@@ -206,7 +206,7 @@ func (p *plan) unappliedLabel(n *node, at int, isSelected func(input string) boo
 // describeLeaving says what placement pl, which has to leave node n, is waiting for according to report. The state
 // is RolloutStalled if that may never happen without an operator.
 func (n *node) describeLeaving(pl *api.BlueprintPlacement, report *api.PlanReport) (state api.RolloutState, reason string) {
-	state, reason = api.RolloutProgressing, pl.Name+" has yet to leave "+n.title()
+	state, reason = api.RolloutProgressing, n.nameOf(pl)+" has yet to leave "+n.title()
 	isRelevant := func(l api.PlanLine) bool {
 		isAboutModule := l.Module == pl.Module && l.Placement == "" && l.Node == ""
 		return isAboutModule || l.Placement == pl.ID

@@ -117,7 +117,7 @@ func (p *plan) leavingDependent(n *node) string {
 			return slices.Contains(m.After, other.Module) && p.stopsForDrain(other)
 		}
 		if m != nil && n.anyPlacement(isNeeded) {
-			return pl.Name
+			return n.nameOf(pl)
 		}
 	}
 	return ""
@@ -145,7 +145,7 @@ func (p *plan) stillRunning(n *node) (name string) {
 	for at := range n.planned.Placements {
 		pl := &n.planned.Placements[at]
 		if blueprint.MayRun(pl) && (pl.DeclaredStopped() || !p.runsWhileDrained(pl)) {
-			name = pl.Name
+			name = n.nameOf(pl)
 		}
 	}
 	return name
@@ -172,9 +172,9 @@ func (p *plan) requestDrain(n *node, match func(*api.BlueprintPlacement) bool) b
 	w := p.requestStop(stop{cause: forDrain, n: n, indexes: n.selectPlacements(match)})
 	if pl := w.placement; pl != nil {
 		p.reportWait(n.subjectOf(pl), stopWaits, pl.Name, n.title(), w.reason)
-		w.reason = pl.Name + " is still running"
+		w.reason = n.nameOf(pl) + " is still running"
 		if p.runsWhileDrained(pl) {
-			w.reason = pl.Name + " would stop with it"
+			w.reason = n.nameOf(pl) + " would stop with it"
 		}
 	}
 	if w.reason != "" {
@@ -211,7 +211,7 @@ func (p *plan) removeNode(i int) {
 	}
 	for at := range n.planned.Placements {
 		if pl := &n.planned.Placements[at]; !pl.Gone() && p.isReplica(pl) {
-			wait(pl.Name + " is still on it")
+			wait(n.nameOf(pl) + " is still on it")
 			return
 		}
 	}
@@ -235,7 +235,7 @@ func (p *plan) removeNode(i int) {
 	remaining := ""
 	for at := range n.planned.Placements {
 		if pl := &n.planned.Placements[at]; !pl.Gone() {
-			remaining = pl.Name
+			remaining = n.nameOf(pl)
 		}
 	}
 	if remaining != "" {
@@ -351,9 +351,8 @@ func (p *plan) removeDisk(i int, disk *Disk) {
 	case s == nil || s.Reconciled < asOf:
 		p.reportWait(about, diskDecommissionWaits, disk.title(), n.title(), n.lagReason(asOf))
 	case mounted && n.input.Boot.ApplyFailed:
-		p.reportNeed(about, api.AttentionPlanWaiting, "machine config report "+n.planned.ID,
-			diskInUseAfterFailedApply,
-			disk.title(), n.title())
+		p.reportNeed(about, api.AttentionPlanWaiting, remedy{"look for the cause in its report", "machine config report " + n.planned.ID},
+			diskInUseAfterFailedApply, disk.title(), n.title())
 	case mounted, n.usesDisk(disk.ID):
 		p.reportWait(about, diskStillInUse, disk.title(), n.title())
 	case s.Pooled[disk.ID] != "":
@@ -395,7 +394,7 @@ func (p *plan) evacuateDisk(i int, disk *Disk) string {
 			continue
 		}
 		if pl.Disk == disk.ID && p.isReplica(pl) {
-			return pl.Name + " is still on it"
+			return n.nameOf(pl) + " is still on it"
 		}
 		// A placement that lives on the disk is removed. One that uses it only as its transient disk
 		// is switched to another disk of the node.
@@ -406,7 +405,7 @@ func (p *plan) evacuateDisk(i int, disk *Disk) string {
 			w = p.switchTransient(forDiskChange, n, at, other, "its transient disk "+disk.title()+" is being removed")
 		} else {
 			p.reportRefusal(n.subjectOf(pl), transientMoveLacksSpace, pl.Name, disk.title(), n.title())
-			return pl.Name + " is still on it"
+			return n.nameOf(pl) + " is still on it"
 		}
 		if w.reason != "" {
 			return w.describe()

@@ -37,7 +37,7 @@ func (p *plan) releaseIfFenced(n *node, at int) {
 		// Tell the operator why the replacement cannot start, and which command ends the wait.
 		w := p.copyWait(placementRef{n.index, at})
 		p.awaitedNodes[fenceWait{pl.Module, n.planned.ID}] = true
-		p.reportNeed(n.subjectOf(pl), api.AttentionFenceWaiting, w.command, fenceNeeded, w.reason)
+		p.reportNeed(n.subjectOf(pl), api.AttentionFenceWaiting, w.remedy, fenceNeeded, w.reason)
 		return
 	}
 	if n.planned.State == api.NodeDecommissioned && !pl.Gone() {

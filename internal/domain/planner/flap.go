@@ -65,7 +65,7 @@ func describeFlaps(f *api.Flaps) string {
 // reportFlapping reports a placement that keeps being interrupted.
 func (p *plan) reportFlapping(n *node, pl *api.BlueprintPlacement) {
 	if !p.input.previewSkipsWaits && !p.hasPassed(flappingUntil(pl)) {
-		p.reportNeed(n.subjectOf(pl), api.AttentionPlacementFlapping, "module logs "+pl.ID,
+		p.reportNeed(n.subjectOf(pl), api.AttentionPlacementFlapping, remedy{"look for the cause in its logs", "module logs " + pl.ID},
 			placementFlapping, pl.Name, n.title(), describeFlaps(pl.Flaps))
 	}
 }

@@ -111,7 +111,7 @@ func (p *plan) departureInProgress(mod *moduleState) string {
 		awaitsStop := !pl.StopConfirmed() && !n.hasLeftFleet()
 		switch {
 		case awaitsStop && (pl.State == api.PlacementRemoved || n.isReachable()):
-			return pl.Name + " on " + n.title() + " has to stop first"
+			return n.nameOf(pl) + " on " + n.title() + " has to stop first"
 		case pl.Forget != nil:
 			return pl.Name + " has to be forgotten first"
 		}
@@ -259,7 +259,7 @@ func (p *plan) removeEvacuated(n *node) (first string) {
 			if reason != "" {
 				pl := &n.planned.Placements[at]
 				p.reportWait(n.subjectOf(pl), departureWaits, pl.Name, n.title(), reason)
-				first = cmp.Or(first, pl.Name+" is still on it")
+				first = cmp.Or(first, n.nameOf(pl)+" is still on it")
 			} else if p.isBeingEmptied(n) {
 				p.markUnavailable(n)
 			}

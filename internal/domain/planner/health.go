@@ -196,7 +196,7 @@ func (n *node) placementStatus(pl *api.BlueprintPlacement, placementIndex int, n
 		status.Health = api.HealthStarting
 	case seen == nil: // unhealthy: the agent does not report it
 	case seen.Failed:
-		status.Reason = seen.Reason
+		status.Reason, status.FailedResources = seen.Reason, seen.FailedResources
 	case seen.Outdated && isInProgress:
 		status.Health = api.HealthStarting
 	case seen.Outdated:

@@ -232,6 +232,8 @@ type SeenPlacement struct {
 	// BootedAt is when the guest was booted, by the node's clock. It is zero if the module has a health
 	// check, which then shows whether the guest is up.
 	BootedAt time.Time
+
+	FailedResources []resource.Ref // the reasons for Failed
 }
 
 // profileLookup returns a function that reads a field of a node's OS profile by the

@@ -285,7 +285,7 @@ func (n *node) unavailability(pl *api.BlueprintPlacement, at int) (code api.Plan
 		case seen.Outdated:
 			return reasonNotProbed, "its agent has not probed it since the last apply"
 		case !seen.Healthy:
-			return reasonUnhealthy, "it is unhealthy" + reasonSuffix(seen.Reason)
+			return api.PlanUnhealthy, "it is unhealthy" + reasonSuffix(seen.Reason)
 		case seen.Guest != nil && seen.Guest.State == resource.GuestStopped:
 			return reasonGuestStopped, "its guest is not running"
 		}

@@ -294,7 +294,9 @@ func (o *observer) observeDeclared(p *api.BlueprintPlacement, current, anyPhase 
 	for _, ref := range current {
 		owned, line := o.owned[keyOf(ref)], o.lines[ref]
 		found = found || owned != nil || line != nil
-		seen.Failed = seen.Failed || line != nil && line.Outcome == resource.OutcomeFailed
+		if line != nil && line.Outcome == resource.OutcomeFailed {
+			seen.Failed, seen.FailedResources = true, append(seen.FailedResources, ref)
+		}
 		reason := ""
 		switch {
 		case line != nil && line.IsPending():

@@ -64,9 +64,9 @@ func (p *plan) ownBlocksRemoval(n *node, d *Disk) bool {
 	if own == nil || d.Policy == api.DiskPolicyExpunged {
 		return false
 	}
-	p.reportNeed(subject{node: n.planned.ID, disk: d.ID}, api.AttentionDataWaiting, n.declareCommand(),
-		diskInOwnDeclaration,
-		d.title(), n.title(), own.Ref)
+	p.reportNeed(subject{node: n.planned.ID, disk: d.ID}, api.AttentionDataWaiting,
+		remedy{"copy its data, then declare the node without it", n.declareCommand()},
+		diskInOwnDeclaration, d.title(), n.title(), own.Ref)
 	return true
 }
 
@@ -85,9 +85,9 @@ func (p *plan) reportExpungedOwn(n *node) {
 		if len(stopped) > 0 {
 			effect += ", and does not run " + api.JoinList(stopped)
 		}
-		p.reportAdvice(subject{node: n.planned.ID, disk: d.ID}, api.AttentionPlanRefused, n.declareCommand(),
-			ownDiskExpunged,
-			d.Title, n.title(), effect)
+		p.reportAdvice(subject{node: n.planned.ID, disk: d.ID}, api.AttentionPlanRefused,
+			remedy{"declare the node without that disk", n.declareCommand()},
+			ownDiskExpunged, d.Title, n.title(), effect)
 	}
 }
 

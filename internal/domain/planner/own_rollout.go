@@ -173,7 +173,7 @@ func (n *node) judgeOwnHealth(c *api.OwnChange) (problem string, failed bool, si
 			seen := n.currentReport(at)
 			mayBeStarting := h.Generation >= c.Progress.Generation && (seen == nil || !seen.Failed) // the change has restarted it
 			mayBeDown := mayBeStarting || hasLaterChange || c.Progress.Recovering
-			name, mustBeUp = pl.Name, mustBeUp || !mayBeDown
+			name, mustBeUp = n.nameOf(pl), mustBeUp || !mayBeDown
 		}
 		switch {
 		case h.Generation == 0, h.Healthy && h.Failing:

@@ -165,8 +165,9 @@ func (p *plan) reportNoFit(mod *moduleState) {
 			return
 		}
 	}
-	summary := p.summarizeRejections(func(i int) rejection { return p.misfitReason(&p.nodes[i], mod.desired) })
-	p.reportRefusal(subject{module: mod.name}, moduleFitsNowhere, mod.name, summary)
+	whyNot := func(i int) rejection { return p.misfitReason(&p.nodes[i], mod.desired) }
+	p.reportRefusal(subject{module: mod.name}, moduleFitsNowhere, mod.name, p.summarizeRejections(whyNot))
+	p.adviseNodes(mod.desired, 0, 1, whyNot)
 }
 
 // misfitReason returns why a per-node or per-disk module does not fit node n, or nil if
@@ -392,7 +393,7 @@ func (p *plan) placeNew(mod *moduleState, i int, disk string, awaitsPredecessor 
 	if other, pl := p.unpinnedData(mod); pl != nil {
 		mod.unplaced++
 		p.reportReleaseNeeded(other, pl, noEvidence)
-		p.reportWait(about, pendingWithoutData, mod.name, n.title(), pl.Name, other.title())
+		p.reportWait(about, pendingWithoutData, mod.name, n.title(), other.nameOf(pl), other.title())
 		return
 	}
 
@@ -412,6 +413,7 @@ func (p *plan) placeNew(mod *moduleState, i int, disk string, awaitsPredecessor 
 	if shortfall != nil {
 		mod.refused = true
 		p.reportRefusal(about, nodeRejectsModule, mod.name, n.title(), shortfall)
+		p.adviseSetting(shortfall)
 		return
 	}
 	reason := p.newPlacementWait(mod, n)
@@ -421,6 +423,7 @@ func (p *plan) placeNew(mod *moduleState, i int, disk string, awaitsPredecessor 
 	if reason != "" {
 		mod.countUnplaced(n)
 		p.reportWait(about, pendingOnNode, mod.name, n.title(), reason)
+		p.reportTurn(&mod.moduleRollout, n, reason)
 		return
 	}
 
@@ -520,6 +523,7 @@ func (p *plan) placePinnedOnNode(mod *moduleState, i int, existing []placementRe
 			mod.refused = true
 			p.reportRefusal(subject{node: n.planned.ID, module: mod.name},
 				pinnedNodeRejectsModule, mod.name, n.title(), reason)
+			p.adviseSetting(reason)
 			return
 		}
 	}

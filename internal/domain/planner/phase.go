@@ -7,7 +7,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/lifecycle"
-	"muster.internal/internal/domain/work"
 )
 
 // phaseOf returns a placement's phase in its lifecycle. The phase does not depend on what the node
@@ -149,8 +148,11 @@ func (p *plan) reportOverdue(n *node, at int, deadline time.Duration, obstacle a
 	}
 	if obstacle.Attention == "" {
 		// Tell the operator how to get the placement out of this phase.
-		exit := work.PhaseExit(pl, n.planned.ID, p.moduleState(pl.Module).hasNeverServed())
-		p.reportNeed(n.subjectOf(pl).because(reason), api.AttentionPlacementOverdue, "module explain "+pl.ID,
+		exit := p.overdueExit(n, pl, reason)
+		if reason == api.PlanUnhealthy {
+			text = "it is unhealthy" // another line about the placement has the error
+		}
+		p.reportNeed(n.subjectOf(pl).because(reason), api.AttentionPlacementOverdue, remedy{command: "module explain " + pl.ID},
 			overdueNeedsOperator, pl.Name, n.title(), phase, text, exit.Suffix())
 	}
 }

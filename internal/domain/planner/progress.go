@@ -120,8 +120,8 @@ func (p *plan) confirmGone(n *node, at int) {
 		if r.Retrying {
 			p.reportWait(about, endWaits, pl.Name, pending, n.title(), describeRevert(r))
 		} else {
-			p.reportNeed(about, api.AttentionApplyFailed, resource.RetryCommand(n.planned.ID),
-				revertedEndNeedsRetry, pl.Name, pending, n.title(), describeRevert(r))
+			p.reportNeed(about, api.AttentionApplyFailed, retryRemedy(n.planned.ID),
+				endWaits, pl.Name, pending, n.title(), describeRevert(r))
 		}
 		return
 	}
@@ -133,9 +133,8 @@ func (p *plan) confirmGone(n *node, at int) {
 		if leftover.CanGiveUp == "" {
 			p.reportWait(n.subjectOf(pl), endStillReported, pl.Name, pending, n.title(), detail)
 		} else {
-			command := resource.GiveUpCommand(n.planned.ID, leftover.CanGiveUp)
-			p.reportNeed(n.subjectOf(pl), api.AttentionApplyFailed, command,
-				leftoverNeedsGivingUp, pl.Name, pending, n.title(), detail)
+			giveUp := remedy{"if that cannot be repaired, give it up", resource.GiveUpCommand(n.planned.ID, leftover.CanGiveUp)}
+			p.reportNeed(n.subjectOf(pl), api.AttentionApplyFailed, giveUp, endStillReported, pl.Name, pending, n.title(), detail)
 		}
 		return
 	}

@@ -34,7 +34,6 @@ const (
 	reasonTransientDiskMissing api.PlanReason = "transient_disk_missing"
 	reasonNotReported          api.PlanReason = "not_reported"
 	reasonNotProbed            api.PlanReason = "not_probed"
-	reasonUnhealthy            api.PlanReason = "unhealthy"
 	reasonGuestStopped         api.PlanReason = "guest_stopped"
 	reasonNotCaughtUp          api.PlanReason = "not_caught_up"
 )

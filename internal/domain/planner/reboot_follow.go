@@ -277,11 +277,11 @@ func (n *node) rebootProblem(entry *api.RolloutNode) (problem string, unverified
 		case !pl.Declared() && !shouldRestart, slices.Contains(entry.AlreadyDown, pl.ID):
 			// The placement is not meant to run, or was down before the reboot.
 		case !n.up[at]:
-			return pl.Name + " is not up: " + n.unavailableReason(pl, at), nil
+			return n.nameOf(pl) + " is not up: " + n.unavailableReason(pl, at), nil
 		case !n.isVerified(at):
 			unverified = pl
 		case n.hasFailedLatestProbe(at): // the next node's turn could begin before further probes make it unhealthy
-			return pl.Name + " has failed its latest health check", nil
+			return n.nameOf(pl) + " has failed its latest health check", nil
 		}
 	}
 	if n.input.Boot.ApplyFailed && !entry.ApplyFailed && !n.input.Boot.failsOnlyIn(entry.GivenUp) {

@@ -91,7 +91,7 @@ func (p *plan) reportSkippedNodes(r *api.Rollout) {
 	}
 	for _, entry := range r.Nodes {
 		if entry.Step == api.RebootSkipped && len(entry.Difference) > 0 && p.findNode(entry.ID) != nil {
-			p.reportAdvice(subject{node: entry.ID}, api.AttentionSecurityUpdates, "machine patch "+entry.ID,
+			p.reportAdvice(subject{node: entry.ID}, api.AttentionSecurityUpdates, remedy{"patch it yourself", "machine patch " + entry.ID},
 				nodeSkippedByPatch, entry.Reason)
 		}
 	}

@@ -286,6 +286,7 @@ func (s *replicaSet) addMissing() {
 			}
 			p.reportRefusal(s.chooser.withShortageReason(subject{module: mod.name}), replicasMissing,
 				mod.name, count, mod.desired.Place.Replicas, below, s.chooser.explainShortage())
+			p.adviseNodes(s.chooser.m, count, missing, s.chooser.rejections())
 			return
 		}
 	}

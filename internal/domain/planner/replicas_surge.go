@@ -50,6 +50,7 @@ func (s *replicaSet) surgeUpdate(mr *moduleRollout, old []placementRef) {
 		case mr.updateSlots() <= 0, mr.batchIsTaken(), mod.evidence != nil && mod.evidence.postponed:
 			// The batch is full, or the replaced replicas of the previous batch still take up capacity.
 			p.reportWait(mr.subjectOf(n, pl), updateWaits, pl.Name, n.title(), pl.Version, mr.paceReason())
+			p.reportTurn(mr, n, mr.paceReason())
 		default:
 			mr.countChange()
 			replaced[r] = true

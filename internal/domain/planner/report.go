@@ -2,6 +2,7 @@ package planner
 
 import (
 	"fmt"
+	"slices"
 
 	"muster.internal/api"
 )
@@ -11,6 +12,8 @@ import (
 type subject struct {
 	node, disk, module, placement, rollout string
 	reason                                 api.PlanReason
+	// storedName and nodeTitle are set for a placement that people know by its module and node; see nameArguments.
+	storedName, nodeTitle string
 }
 
 // because returns the subject with a reason, by which other code can recognize the line.
@@ -22,6 +25,25 @@ func (s subject) because(reason api.PlanReason) subject {
 // render returns the text of a line of this kind.
 func (kind lineKind) render(args []any) string { return fmt.Sprintf(string(kind), args...) }
 
+// nameArguments returns the arguments of a line with the stored name of the subject's placement, such as
+// accounts-f59a492438e0, replaced by its module. The node follows, unless another argument names it.
+func (s subject) nameArguments(args []any) []any {
+	if s.storedName == "" {
+		return args
+	}
+	name := s.module
+	if !slices.Contains(args, any(s.nodeTitle)) {
+		name += " on " + s.nodeTitle
+	}
+	named := slices.Clone(args)
+	for i := range named {
+		if named[i] == any(s.storedName) {
+			named[i] = name
+		}
+	}
+	return named
+}
+
 func (s subject) planLine(kind lineKind, args []any) api.PlanLine {
 	return api.PlanLine{
 		Node:      s.node,
@@ -30,7 +52,7 @@ func (s subject) planLine(kind lineKind, args []any) api.PlanLine {
 		Placement: s.placement,
 		Rollout:   s.rollout,
 		Reason:    s.reason,
-		Text:      kind.render(args),
+		Text:      kind.render(s.nameArguments(args)),
 	}
 }
 
@@ -53,24 +75,22 @@ func (p *plan) reportWait(about subject, kind lineKind, args ...any) {
 }
 
 // reportNeed reports a wait that needs a person, which the fleet status lists as an item of the
-// kind attention. The argument command is what that person should run, without the leading "muster". It is
-// appended to the text after a colon, so the text should end with the command's purpose, as
-// in "...; to give up the data".
-func (p *plan) reportNeed(about subject, attention api.AttentionKind, command string, kind lineKind, args ...any) {
-	p.report.Waits = append(p.report.Waits, about.needLine(attention, command, kind, args))
+// kind attention. The text says only what is wrong, and r says what that person should do.
+func (p *plan) reportNeed(about subject, attention api.AttentionKind, r remedy, kind lineKind, args ...any) {
+	p.report.Waits = append(p.report.Waits, about.needLine(attention, r, kind, args))
 }
 
 // reportAdvice is like reportNeed, but for a condition that blocks nothing. The line becomes a note.
-func (p *plan) reportAdvice(about subject, attention api.AttentionKind, command string, kind lineKind, args ...any) {
-	p.addNote(kind, about.needLine(attention, command, kind, args))
+func (p *plan) reportAdvice(about subject, attention api.AttentionKind, r remedy, kind lineKind, args ...any) {
+	p.addNote(kind, about.needLine(attention, r, kind, args))
 }
 
-func (s subject) needLine(attention api.AttentionKind, command string, kind lineKind, args []any) api.PlanLine {
+func (s subject) needLine(attention api.AttentionKind, r remedy, kind lineKind, args []any) api.PlanLine {
 	line := s.planLine(kind, args)
 	line.Attention = attention
-	line.Need = line.Text
-	line.Command = "muster " + command
-	line.Text += ": " + line.Command
+	line.Need = line.Text + r.withoutCommand()
+	line.Text += r.withCommand()
+	line.Command = "muster " + r.command
 	return line
 }
 
@@ -104,5 +124,14 @@ func forecast(lines []api.PlanLine, kind lineKind, args ...any) {
 
 // subjectOf returns the report subject for a placement.
 func (n *node) subjectOf(pl *api.BlueprintPlacement) subject {
-	return subject{node: n.planned.ID, module: pl.Module, placement: pl.ID, disk: pl.Disk}
+	s := subject{node: n.planned.ID, module: pl.Module, placement: pl.ID, disk: pl.Disk}
+	if n.nameOf(pl) != pl.Name {
+		s.storedName, s.nodeTitle = pl.Name, n.title()
+	}
+	return s
+}
+
+// nameOf returns the name of the node's placement for a message that also names the node.
+func (n *node) nameOf(pl *api.BlueprintPlacement) string {
+	return api.PlacementName(pl.Name, pl.Module, n.planned.ID)
 }

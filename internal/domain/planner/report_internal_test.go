@@ -22,7 +22,7 @@ func TestMergeKeepsUnrelatedNotes(t *testing.T) {
 	first.reportNote(n2, notAvailable, "app", "n2", "no report")
 	first.reportDone(n1, rolloutStateChanged, "the rollout", "running", "")
 	first.reportDone(n1, dnsStateUpdated)
-	second.reportNote(n1.because(reasonUnhealthy), notAvailable, "app", "n1", "unhealthy")
+	second.reportNote(n1.because(api.PlanUnhealthy), notAvailable, "app", "n1", "unhealthy")
 	second.reportDone(n1, rolloutStateChanged, "the rollout", "done", "")
 	second.reportDone(n1, dnsStateUpdated)
 

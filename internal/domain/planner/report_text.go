@@ -38,7 +38,7 @@ const (
 const (
 	dataProtectedAsItStays      lineKind = "the data of %s on %s is protected again: it no longer has to leave"
 	dataProtectedByOtherVersion lineKind = "the data of %s on %s is protected again: another version is desired"
-	dataNeedsRelease            lineKind = "%s on %s needs an operator: %s; to abandon the data"
+	dataNeedsRelease            lineKind = "%s on %s needs an operator: %s"
 	dataProtectedAsPathStays    lineKind = "the data of %s on %s is protected again: its path no longer changes"
 	dataFoundAgain              lineKind = "%s finds the data that it left on %s"
 	leftDataGone                lineKind = "the data that %s left on %s is no longer in the fleet"
@@ -84,14 +84,12 @@ const (
 	diskRemovalWillWait       lineKind = "the removal of disk %s of %s will wait: %s"
 	diskVacated               lineKind = "no placement on %s uses disk %s any more"
 	diskDecommissionWaits     lineKind = "disk %s of %s is not decommissioned yet: %s"
-	diskInUseAfterFailedApply lineKind = "disk %s of %s is not decommissioned yet: the agent still uses it, and its last apply failed; " +
-		"for the cause"
-	diskStillInUse          lineKind = "disk %s of %s is not decommissioned yet: the agent still uses it"
-	diskReleasedByAgent     lineKind = "disk %s of %s can be decommissioned: the agent no longer uses it"
-	transientMoveLacksSpace lineKind = "cannot move %s off transient disk %s of %s: no other disk on the node has enough space"
-	diskInOwnDeclaration    lineKind = "disk %s of %s cannot be removed yet: the node's own declaration has it as %s; " +
-		"copy its data, then declare the node without it"
-	ownDiskExpunged lineKind = "disk %s is expunged, so node %s does not get its own %s; to declare the node without that disk"
+	diskInUseAfterFailedApply lineKind = "disk %s of %s is not decommissioned yet: the agent still uses it, and its last apply failed"
+	diskStillInUse            lineKind = "disk %s of %s is not decommissioned yet: the agent still uses it"
+	diskReleasedByAgent       lineKind = "disk %s of %s can be decommissioned: the agent no longer uses it"
+	transientMoveLacksSpace   lineKind = "cannot move %s off transient disk %s of %s: no other disk on the node has enough space"
+	diskInOwnDeclaration      lineKind = "disk %s of %s cannot be removed yet: the node's own declaration has it as %s"
+	ownDiskExpunged           lineKind = "disk %s is expunged, so node %s does not get its own %s"
 )
 
 // Guests and their migrations.
@@ -198,16 +196,16 @@ const (
 	updateLacksReplacement     lineKind = "%s on %s stays at version %d: cannot place its replacement; %s"
 	surplusAwaitsDeclaration   lineKind = "%s on %s is surplus but cannot be removed yet: its node's declaration cannot be changed"
 	surplusRemovalWaits        lineKind = "%s on %s is surplus but cannot be removed yet: %s"
-	lostSpreadRepairable       lineKind = "%s has lost its spread: %s; to move one within the disruption budget"
-	lostSpreadLacksNode        lineKind = "%s has lost its spread: %s, where no node can take one now; to find one that is drained, faulty or full"
+	lostSpreadRepairable       lineKind = "%s has lost its spread: %s"
+	lostSpreadLacksNode        lineKind = "%s has lost its spread: %s, where no node can take one now"
 )
 
 // Starting, stopping and verifying placements.
 const (
-	placementFlapping        lineKind = "%s on %s is flapping: %s; to find the cause"
+	placementFlapping        lineKind = "%s on %s is flapping: %s"
 	phaseEntered             lineKind = "%s on %s is %s"
 	placementOverdue         lineKind = "%s on %s is overdue: it is still %s after %v"
-	overdueNeedsOperator     lineKind = "%s on %s is past its deadline and still %s: %s%s; for details"
+	overdueNeedsOperator     lineKind = "%s on %s is past its deadline and still %s: %s%s"
 	restartNotNeeded         lineKind = "%s on %s needs no restart: it has been stopped"
 	restartWaits             lineKind = "%s on %s cannot be restarted yet: %s"
 	runtimeRestartWaits      lineKind = "Docker on %s has lost its firewall rules, and cannot be restarted yet: %s"
@@ -220,9 +218,7 @@ const (
 	placementUp              lineKind = "%s on %s is up"
 	firstRetired             lineKind = "%s on %s may no longer start without data"
 	endWaits                 lineKind = "%s %s %s: %s"
-	revertedEndNeedsRetry    lineKind = "%s %s %s: %s; to try again"
 	endStillReported         lineKind = "%s %s %s: the agent still reports it%s"
-	leftoverNeedsGivingUp    lineKind = "%s %s %s: the agent still reports it%s; if that cannot be repaired, give it up"
 	endConfirmed             lineKind = "%s %s %s"
 	removedWithNode          lineKind = "%s on %s is removed: its node has left the fleet"
 	lostNodeDecommissioned   lineKind = "node %s is %s and decommissioned: it gets no more declarations"
@@ -258,7 +254,7 @@ const (
 	removalReverted           lineKind = "%s stays on %s: its node reverted the removal"
 	returnedAfterRevert       lineKind = "%s on %s returns to version %d: its node reverted the change"
 	staysDespiteRevert        lineKind = "%s stays on %s although its node reverted the change: it has worked there"
-	revertedVersionNeedsRetry lineKind = "%s on %s lacks version %d: %s; to try again"
+	revertedVersionNeedsRetry lineKind = "%s on %s lacks version %d: %s"
 	reapplyWaits              lineKind = "%s on %s cannot be applied again yet: %s"
 	reappliedAfterRevert      lineKind = "%s on %s is applied again: its node had reverted the change"
 	removedKeysStayRemoved    lineKind = "%s on %s is left without the SSH keys that version %d removed"
@@ -269,7 +265,7 @@ const (
 	rolloutDropped            lineKind = "%s has nothing left to change or to undo"
 	placementUnlisted         lineKind = "%s on %s leaves the lists of its clients"
 	placementRelisted         lineKind = "%s on %s returns to the lists of its clients"
-	clientHoldsStop           lineKind = "%s on %s cannot stop, because %s knows no other live address, and %s; to go on"
+	clientHoldsStop           lineKind = "%s on %s cannot stop, because %s knows no other live address, and %s"
 	rolloutStarted            lineKind = "%s starts"
 	failedOnFailingNode       lineKind = "%s on %s failed, but its node was failing before: %s"
 	failedAsBefore            lineKind = "%s on %s failed, but was not working before the rollout either: %s"
@@ -292,7 +288,7 @@ const (
 	rebootRolloutHalted     lineKind = "%s is halted: %s; %s run \"muster rollout resume %s\" or \"muster rollout undo %[4]s\""
 	windowWaitChanged       lineKind = "%s: %s"
 	healthAfterTurnChanged  lineKind = "node %s after %s: %s"
-	nodeSkippedByPatch      lineKind = "the recurring patch left it alone, because %s; to patch it all the same"
+	nodeSkippedByPatch      lineKind = "the recurring patch left it alone, because %s"
 	nodeDeferralChanged     lineKind = "node %s in %s: %s"
 	orderUnderWay           lineKind = "node %s is %s"
 	orderWaits              lineKind = "node %s cannot go on with %s: it waits for %s"

@@ -145,7 +145,7 @@ func (p *plan) retryReverted(mr *moduleRollout) {
 			p.retryPlacement(mr.rollout, r)
 		case !n.revertOf(pl).Requested:
 			about := n.subjectOf(pl).because(api.PlanChangeReverted)
-			p.reportNeed(about, api.AttentionApplyFailed, resource.RetryCommand(n.planned.ID),
+			p.reportNeed(about, api.AttentionApplyFailed, retryRemedy(n.planned.ID),
 				revertedVersionNeedsRetry,
 				pl.Name, n.title(), pl.Version, describeRevert(n.revertOf(pl)))
 		}
@@ -253,7 +253,7 @@ func InputRollbackBlocker(in Input, r api.Rollout) string {
 		restored := *pl
 		mr.setInputs(&restored, stableValue)
 		if _, data := movedData(pl, p.versionOf(pl), restored.Inputs); data != "" {
-			return fmt.Sprintf("%s on %s would leave its data behind (%s)", pl.Name, n.title(), data)
+			return fmt.Sprintf("%s on %s would leave its data behind (%s)", n.nameOf(pl), n.title(), data)
 		}
 	}
 	return ""
@@ -276,7 +276,7 @@ func (p *plan) rollbackBlocker(mod *moduleState, m *module.Module) string {
 			reason = p.updateBlocker(n, &released, m)
 		}
 		if reason != nil {
-			return fmt.Sprintf("the node of %s, %s, is %v", pl.Name, n.title(), reason)
+			return fmt.Sprintf("the node of %s, %s, is %v", n.nameOf(pl), n.title(), reason)
 		}
 	}
 	return ""

@@ -8,7 +8,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/lifecycle"
-	"muster.internal/internal/domain/work"
 )
 
 // This file follows a rollout to a module's placements, whatever it changes, until it completes or fails.
@@ -68,7 +67,7 @@ func (p *plan) detectFailures(mr *moduleRollout) {
 		case mr.wasNotWorking(n, pl) && mr.canaryPassed() && !n.wasReverted(pl):
 			p.reportRefusal(mr.subjectOf(n, pl), failedAsBefore, pl.Name, n.title(), reason)
 		case failure == "":
-			failure = fmt.Sprintf("%s on %s failed: %s", pl.Name, n.title(), reason)
+			failure = fmt.Sprintf("%s on %s failed: %s", n.nameOf(pl), n.title(), reason)
 			failedID = pl.ID
 		}
 	}
@@ -415,8 +414,7 @@ func (p *plan) finishRollout(mr *moduleRollout) {
 		p.transition(r, lifecycle.StallRollout, fmt.Sprintf("no progress for %v: %s", timeout, p.firstObstacle(mr)))
 	}
 	if r.State == api.RolloutHalted {
-		p.reportRefusal(subject{module: mod.name, rollout: r.ID, reason: api.PlanRolloutHalted},
-			moduleRolloutHalted, describeRollout(r), r.Reason, work.HaltAdvice(r))
+		p.reportHalt(mod, r)
 	}
 }
 

@@ -130,12 +130,11 @@ func (p *plan) checkSpread(mod *moduleState, staying []placementRef, cache map[s
 	others := slices.DeleteFunc(slices.Clone(staying), func(r placementRef) bool { return r == crowded })
 	// Advise a move only if the planner, placing that replica anew, would pick a less crowded node.
 	if p.newChooser(mod, mod.desired, others, true, nil).improvesOn(n, byNode(crowded)-1) {
-		p.reportAdvice(n.subjectOf(pl), api.AttentionSpreadLost, "module move "+pl.Name,
+		p.reportAdvice(n.subjectOf(pl), api.AttentionSpreadLost, remedy{"move one replica within the disruption budget", "module move " + pl.Name},
 			lostSpreadRepairable, mod.name, text)
 	} else if hasUnused { // if every group has a replica, the groups may just differ in size
-		p.reportAdvice(subject{module: mod.name}, api.AttentionSpreadLost, "machine ls",
-			lostSpreadLacksNode,
-			mod.name, text)
+		r := remedy{"look for a node there that is drained, faulty or full", "machine ls"}
+		p.reportAdvice(subject{module: mod.name}, api.AttentionSpreadLost, r, lostSpreadLacksNode, mod.name, text)
 	}
 }
 

@@ -13,18 +13,13 @@ import (
 
 // A startWait says why a placement may not start. It is zero if it may.
 type startWait struct {
-	reason  string
-	command string // what a person can run to end the wait, or ""
-	node    string // ID of the node that the command acts on
-	code    api.PlanReason
+	reason string
+	remedy remedy // how an operator can end the wait, or zero
+	node   string // ID of the node that the command acts on
+	code   api.PlanReason
 }
 
-func (w startWait) String() string {
-	if w.command == "" {
-		return w.reason
-	}
-	return w.reason + ": muster " + w.command
-}
+func (w startWait) String() string { return w.reason + w.remedy.withCommand() }
 
 // startBlocker returns why pl, a new or suspended placement on node n, may not start because another
 // copy may be running. The result is zero if pl may start.
@@ -156,24 +151,25 @@ func (p *plan) concernAbout(mod *moduleState, n *node, otherPlacement, pl *api.B
 // includes a command with which an operator can end the wait, if there is one.
 func (p *plan) copyWait(r placementRef) startWait {
 	n, pl := p.resolve(r)
-	text := fmt.Sprintf("%s must not run twice and may still be running on %s", pl.Name, n.title())
+	text := fmt.Sprintf("%s must not run twice and may still be running on %s", n.nameOf(pl), n.title())
 	w, id := startWait{node: n.planned.ID}, n.planned.ID
 	switch {
 	case !blueprint.MayRun(pl):
-		w.reason = fmt.Sprintf("%s must not run twice, and keeps its place on %s although it is stopped", pl.Name, n.title())
+		w.reason = fmt.Sprintf("%s must not run twice, and keeps its place on %s although it is stopped", n.nameOf(pl), n.title())
 	case n.hasLeftFleet():
-		w.reason = text + "; waiting for the machine to be seen off or its agent to confirm; if you know that it is off"
-		w.command = api.FenceCommand(n.planned.ID)
+		w.reason = text + "; waiting for the machine to be seen off or its agent to confirm"
+		w.remedy = fenceRemedy(id)
 	case n.isReachable() && pl.Declared():
-		w.reason = fmt.Sprintf("%s must not run twice, and has not been stopped on %s yet", pl.Name, n.title())
+		w.reason = fmt.Sprintf("%s must not run twice, and has not been stopped on %s yet", n.nameOf(pl), n.title())
 	case n.isReachable():
 		w.reason = text + "; waiting for its agent to confirm that it stopped"
 	case !n.isUnapproved() && n.input.Held:
-		w.reason, w.command = text+", which is held; to release it", "admin recovery accept "+id
+		w.reason = text + ", which is held"
+		w.remedy = remedy{"release that node", "admin recovery accept " + id}
 		w.code = api.PlanAwaitsAcceptance
 	default:
-		w.reason = text + "; waiting for its agent to reconnect; if the machine is off for good"
-		w.command = "machine expunge " + id + " --confirm-off --reason REASON"
+		w.reason = text + "; waiting for its agent to reconnect"
+		w.remedy = expungeRemedy(id)
 	}
 	return w
 }
@@ -189,19 +185,17 @@ func (p *plan) strayWait(nodeID string) startWait {
 	w.reason = "it must not run twice, and since the database was restored, " + title + " may be running it"
 	switch lost := p.input.Lost[nodeID]; {
 	case n == nil || n.input == nil || n.hasLeftFleet():
-		w.reason += "; if you know that it is off"
-		w.command = api.FenceCommand(nodeID)
+		w.remedy = fenceRemedy(nodeID)
 	case n.input.Held && !lost.Accepted:
-		w.reason += "; check muster admin recovery show, and then"
-		w.command = "admin recovery accept " + nodeID
+		w.remedy = remedy{"check muster admin recovery show, and then release that node", "admin recovery accept " + nodeID}
 		w.code = api.PlanAwaitsAcceptance
 	case lost.Accepted && !n.input.Disconnected:
 		w.reason += "; waiting for its agent to confirm that it stopped"
 	case !n.input.Disconnected:
 		w.reason += "; waiting for its agent to report"
 	default:
-		w.reason += "; waiting for its agent to reconnect; if the machine is off for good"
-		w.command = "machine expunge " + nodeID + " --confirm-off --reason REASON"
+		w.reason += "; waiting for its agent to reconnect"
+		w.remedy = expungeRemedy(nodeID)
 	}
 	return w
 }
@@ -211,13 +205,13 @@ func (p *plan) strayWait(nodeID string) startWait {
 // operator's attention, but only once for each pair of module and awaited node.
 func (p *plan) reportStartWait(about subject, w startWait, kind lineKind, args ...any) {
 	need := fenceWait{about.module, w.node}
-	if w.command == "" || p.awaitedNodes[need] {
+	if w.remedy.command == "" || p.awaitedNodes[need] {
 		p.reportWait(about, kind, append(args, w)...)
 		return
 	}
 	p.awaitedNodes[need] = true
 	about.node = w.node
-	p.reportNeed(about.because(w.code), api.AttentionFenceWaiting, w.command, kind, append(args, w.reason)...)
+	p.reportNeed(about.because(w.code), api.AttentionFenceWaiting, w.remedy, kind, append(args, w.reason)...)
 }
 
 // holdBackAccepted keeps placements from running twice after the database was restored from a backup. A

@@ -88,7 +88,7 @@ func (p *plan) stopCheckBlocker(mod *moduleState, n *node, indexes []int, effect
 			c = &api.StopCheck{} // matches no answer
 		}
 		if result := p.pollTask(n, pl, blueprint.StopTask(c)); !result.OK {
-			reason = cmp.Or(reason, mod.name+" has not agreed that "+pl.Name+" may stop"+reasonSuffix(result.Output))
+			reason = cmp.Or(reason, mod.name+" has not agreed that "+n.nameOf(pl)+" may stop"+reasonSuffix(result.Output))
 		}
 	}
 	return reason, true
@@ -147,13 +147,13 @@ func (p *plan) disruptionInProgress(mod *moduleState, asking *node, ids []string
 		case !pl.Declared():
 			// Do not wait for a lost placement whose node cannot confirm the stop.
 			if pl.AsOf > 0 && (pl.State != api.PlacementLost || n.isReachable()) {
-				return "waiting for " + pl.Name + " on " + n.title() + " to stop"
+				return "waiting for " + n.nameOf(pl) + " on " + n.title() + " to stop"
 			}
 		case n != asking && n.isDrained() && n.needsBudget(r.at): // the application still counts on it
-			return pl.Name + " keeps running on " + n.title() +
+			return n.nameOf(pl) + " keeps running on " + n.title() +
 				", which is drained and may be switched off; uncordon that node, or set on_drain: stop"
 		case n.isReachable() && p.isRestarting(mod, n, r.at):
-			return "waiting for " + pl.Name + " on " + n.title() + " to be verified after its restart"
+			return "waiting for " + n.nameOf(pl) + " on " + n.title() + " to be verified after its restart"
 		}
 	}
 	return ""

@@ -210,6 +210,7 @@ func (p *plan) updateInPlace(mr *moduleRollout, r placementRef) {
 		} else {
 			p.reportWait(about, inputsWait, pl.Name, n.title(), mr.describeChange(pl), reason)
 		}
+		p.reportTurn(mr, n, reason)
 		if p.isWithdrawn(pl, api.WithdrawForRestart) {
 			mr.countChange() // it has left DNS, and keeps its slot in the batch while it waits
 		}
@@ -225,6 +226,7 @@ func (p *plan) updateInPlace(mr *moduleRollout, r placementRef) {
 	if reason := p.revisionBlocker(mr, n, pl); reason != nil {
 		if !isEndingConflict(reason) {
 			p.reportRefusal(about, nodeRejectsUpdate, pl.Name, n.title(), mr.describeChange(pl), reason)
+			p.adviseSetting(reason)
 		} else if text := p.swapResources(r, reason); text != "" {
 			wait(text)
 		}

@@ -72,6 +72,7 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 	}
 	f.checkConditions(&l, s, v)
 	f.checkComparison(&l, s, v)
+	f.findCauses(l)
 	for i := range l {
 		l[i].Machine = v.ID
 	}
@@ -246,6 +247,7 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 			message += " (" + string(status.Cause) + ")"
 		}
 		l.add(api.AttentionApplyFailed, node, message, "machine config report "+name)
+		(*l)[len(*l)-1].CausedBy = f.findFailedPlacement(n.ID)
 	}
 	for _, job := range status.Jobs {
 		if f.AsOf.Sub(job.Since) >= slowJob {
@@ -546,9 +548,6 @@ func (f *Fleet) checkPlan(l *itemList) {
 		if line.Module != "" {
 			s = moduleSubject(line.Module)
 		}
-		if f.awaitsPlacement(line) {
-			line.Text += f.moduleExit(line).Suffix()
-		}
-		l.add(api.AttentionPlanRefused, s, line.Text, "rollout plan")
+		l.add(api.AttentionPlanRefused, s, f.describeRefusal(line), "rollout plan")
 	}
 }

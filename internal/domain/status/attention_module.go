@@ -100,7 +100,7 @@ func (f *Fleet) checkLeftBehind(l *itemList) {
 func (f *Fleet) checkHandOvers(l *itemList) {
 	for _, h := range f.Health.HandOvers {
 		about, command := newSubject("module "+h.Module, api.RefPlacement, h.Placement), "module explain "+h.Placement
-		message := h.Name + " on " + h.NodeName + ": " + h.Summary()
+		message := api.PlacementName(h.Name, h.Module, h.Node) + " on " + h.NodeName + ": " + h.Summary()
 		switch {
 		case h.Stalled:
 			l.add(api.AttentionHandOverStalled, about, message, command)

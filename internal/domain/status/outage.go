@@ -80,7 +80,8 @@ func (f *Fleet) summarizeUnavailableModules() map[string]*placementSummary {
 // set if the placement was stopped on purpose.
 func (f *Fleet) addToSummary(s *placementSummary, n *api.BlueprintNode, p *api.BlueprintPlacement, isStopped bool) {
 	h := f.Health.Placements[p.ID]
-	node, name := CommandArgument(n.Hostname, n.ID), cmp.Or(p.Name, p.ID)
+	node, argument := CommandArgument(n.Hostname, n.ID), cmp.Or(p.Name, p.ID)
+	name := api.PlacementName(argument, p.Module, n.ID)
 	isNodeLost := f.Nodes[n.ID].Unreachable && n.State != api.NodeInitializing
 	switch {
 	case p.State == api.PlacementLost:
@@ -95,7 +96,7 @@ func (f *Fleet) addToSummary(s *placementSummary, n *api.BlueprintNode, p *api.B
 		s.excused = true
 	default:
 		cause := fmt.Sprintf("%s on %s: %s", name, node, cmp.Or(h.Reason, "no response"))
-		s.failed = cmp.Or(s.failed, &outage{cause, "module explain " + name})
+		s.failed = cmp.Or(s.failed, &outage{cause, "module explain " + argument})
 	}
 }
 
@@ -157,7 +158,7 @@ func (f *fleetFacts) findLosses(nodeID string) (down, others []string) {
 		case p.Guest != "": // a virtual machine is down even if its module has other placements
 			down = append(down, p.Name)
 		default:
-			others = append(others, p.Name)
+			others = append(others, api.PlacementName(p.Name, p.Module, nodeID))
 		}
 	}
 	return append(down, f.Nodes[nodeID].OwnGuests...), others

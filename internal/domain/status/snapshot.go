@@ -151,6 +151,7 @@ type fleetFacts struct {
 	longWaits     map[string][]api.PlanLine           // by node ID; see findLongWaits
 	loops         map[string]bool                     // MAC addresses that are in a boot loop
 	items         []api.AttentionItem                 // the problems for an operator that concern no single server
+	causes        map[api.ObjectRef]api.ObjectRef     // see traceCauses
 	names         nameIndex                           // built by New; Replace does not update it
 }
 
@@ -168,6 +169,7 @@ func newFleetFacts(in Fleet) *fleetFacts {
 		turns:         in.findTurns(),
 		loops:         map[string]bool{},
 		items:         append(outages, in.checkFleet()...),
+		causes:        in.traceCauses(),
 	}
 	if in.Target != nil {
 		for i := range in.Target.Nodes {
@@ -195,6 +197,7 @@ func newFleetFacts(in Fleet) *fleetFacts {
 	for _, line := range f.longWaits[""] { // the waits that concern no node
 		f.addLongWait((*itemList)(&f.items), f.subjectOf(line), line, f.fleetExit(line))
 	}
+	f.findCauses(f.items)
 	for i := range in.Booters {
 		if b := &in.Booters[i]; in.booterStatus(b) == BooterRunning {
 			for _, loop := range b.Loops {

@@ -121,6 +121,16 @@ func (f *Fleet) moduleExit(line api.PlanLine) work.Exit {
 	return work.VersionExit(line.Module)
 }
 
+// describeRefusal returns the message of the item for a refusal in the plan's report, with its remedy.
+func (f *Fleet) describeRefusal(line api.PlanLine) string {
+	message := cmp.Or(line.Need, line.Text)
+	hasRemedy := line.Need != ""
+	if !f.awaitsPlacement(line) || hasRemedy && f.hasPlacements(line.Module) {
+		return message
+	}
+	return message + f.moduleExit(line).Suffix()
+}
+
 // fleetExit returns the command to suggest to an operator for a wait of the planner that concerns no node. The
 // result is never the zero Exit.
 func (f *Fleet) fleetExit(line api.PlanLine) work.Exit {

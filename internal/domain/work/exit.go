@@ -185,7 +185,12 @@ func ModuleExit(name string) Exit { return Exit{"to give up the module", "module
 // something that its current version needs. The command adds a new version of the module, and the wait
 // ends if that version does without the missing thing.
 func VersionExit(name string) Exit {
-	return Exit{"to give " + name + " a version that does not need that", "module add FILE"}
+	return Exit{"if " + name + " itself is at fault and you have a corrected version", "module add FILE"}
+}
+
+// ValueExit returns the command that corrects a node's own values. inputs names them as api.Rollout.Inputs does.
+func ValueExit(ref string, inputs []string) Exit {
+	return Exit{"to correct the node's " + api.DescribeInputs(inputs), "machine config set " + ref + " FILE"}
 }
 
 // RequestExit returns the command that cancels an operator's request to restart or move a placement.
@@ -227,6 +232,8 @@ func RolloutExit(r *api.Rollout) Exit {
 		return Exit{}
 	case r.State == api.RolloutPaused:
 		return Exit{"to continue", "rollout resume " + ref}
+	case r.State == api.RolloutHalted && r.Kind == api.RolloutInputs && !r.Automatic:
+		return Exit{"correct the " + api.DescribeInputs(r.Inputs) + ", or once another cause is fixed", "rollout resume " + ref}
 	case r.State == api.RolloutHalted:
 		return Exit{"once the cause is fixed", "rollout resume " + ref}
 	case r.Kind == api.RolloutModule && r.From.Version == 0:
