@@ -328,7 +328,8 @@ func formatPlacementHealth(a *cmdutil.App, s api.PlacementStatus) cmdutil.Styled
 // PrintHandOvers prints the progress of placements whose module is running its "evacuate" or "forget" command.
 func PrintHandOvers(a *cmdutil.App, w io.Writer, all ...api.HandOverStatus) {
 	for _, h := range all {
-		fmt.Fprintf(w, "%s on %s, started %s: %s\n", display.Clean(h.Name), display.Clean(h.NodeName), a.RelativeTime(&h.Since), display.Clean(h.Summary()))
+		name := api.PlacementName(h.Name, h.Module, h.Node)
+		fmt.Fprintf(w, "%s on %s, started %s: %s\n", display.Clean(name), display.Clean(h.NodeName), a.RelativeTime(&h.Since), display.Clean(h.Summary()))
 	}
 }
 

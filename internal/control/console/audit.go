@@ -97,6 +97,7 @@ func auditPage(r *request) (*page, error) {
 			Text:  "The next page searches older entries. A subject, an actor or a period makes the search faster.",
 		}
 	}
+	nodeName := nodeNameFinder(r)
 	t := newTable(none, "Time (UTC)", "Action", "Subject", "Actor")
 	for _, e := range entries.Items {
 		seq := strconv.FormatInt(e.Seq, 10)
@@ -104,7 +105,7 @@ func auditPage(r *request) (*page, error) {
 			seq,
 			exactly(e.At),
 			text(stateLabel(audit.ActionName(e))).withDetail(audit.Summary(e)),
-			auditSubject(e),
+			auditSubject(e, nodeName),
 			auditActor(e),
 		).withMenu(
 			r.button("audit-entry", "seq", seq),
@@ -170,8 +171,21 @@ var auditSubjectPages = map[string]string{
 	"secret":           "/access/secrets",
 }
 
+// nodeNameFinder returns a function that returns the name of a node, or "" if there is no such node any more. It
+// asks the API once for each node.
+func nodeNameFinder(r *request) func(id string) string {
+	names := map[string]string{}
+	return func(id string) string {
+		if _, isKnown := names[id]; !isKnown {
+			n, _ := r.api.MachineView(r.ctx, id)
+			names[id] = n.Name
+		}
+		return names[id]
+	}
+}
+
 // auditSubject returns the name of the object that an entry is about, linked to its page if it has one.
-func auditSubject(e api.AuditEntry) value {
+func auditSubject(e api.AuditEntry, nodeName func(id string) string) value {
 	kind, id, _ := strings.Cut(e.Subject, "/")
 	label := sentenceCase(strings.ReplaceAll(strings.TrimSuffix(kind, "-of"), "-", " "))
 	if id == "" {
@@ -179,6 +193,7 @@ func auditSubject(e api.AuditEntry) value {
 	}
 	var detail struct {
 		Name, Module string
+		Node         string `json:"node_id"`
 		Number       int64
 	}
 	json.Unmarshal(e.Detail, &detail) // all fields are optional
@@ -199,7 +214,11 @@ func auditSubject(e api.AuditEntry) value {
 	case "module", "image":
 		v.Href = href("/"+kind+"s", id)
 	case "placement":
-		v = placementLink(id, cmp.Or(detail.Name, e.SubjectName))
+		name := cmp.Or(detail.Name, e.SubjectName)
+		if api.PlacementName(name, detail.Module, detail.Node) != name {
+			name = display.PlacementTitle(name, detail.Module, detail.Node, nodeName(detail.Node))
+		}
+		v = placementLink(id, name)
 	case "rollout":
 		v = link(cmp.Or(detail.Module, api.ShortID(id)), href("/rollouts", id))
 	case "blueprint":

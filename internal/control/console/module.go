@@ -205,7 +205,11 @@ func modulePlacementsTab(r *request, p *page, v api.ModuleVersion) error {
 	const maxWarnings = 2 * api.MaxPlacementWarnings
 	warnings := slices.DeleteFunc(health.Warnings, func(w api.ModuleWarning) bool { return w.Module != v.Name })
 	for _, w := range warnings[:min(len(warnings), maxWarnings)] {
-		p.add(warningNotice(w.Warning, w.Name, r.now))
+		source := w.Name
+		if d, err := r.api.Placement(r.ctx, w.Placement); err == nil { // it may have been purged since
+			source = placementDetailTitle(d)
+		}
+		p.add(warningNotice(w.Warning, source, r.now))
 	}
 
 	// After a rollback the module looks healthy, so a notice says that its newest version failed.

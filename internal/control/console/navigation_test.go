@@ -37,6 +37,9 @@ func TestSidebarAndTabsAreShort(t *testing.T) {
 
 func TestEveryPageMarksItsPlace(t *testing.T) {
 	for pattern := range allPages() {
+		if strings.HasPrefix(pattern, documentationPath) {
+			continue // its link is below the entries
+		}
 		path := strings.NewReplacer("{$}", "", "{ref}", "m", "{", "", "}", "").Replace(pattern)
 		r := visit(api.Admin, "", path)
 		if marked := slices.DeleteFunc(sidebarOf(r), func(i navigationItem) bool { return !i.Current }); len(marked) != 1 {

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"testing"
 
 	"muster.internal/api"
@@ -29,5 +30,41 @@ func TestDisksOfDisconnectedNodeAreUnknown(t *testing.T) {
 	s := api.FleetStatus{Nodes: map[string]int{"connected": 19, "disconnected": 1}, Disks: map[string]int{"in_service": 40}}
 	if got := healthTiles(s)[2]; got.Detail != "Unknown on 1 node" || got.Tone != display.Neutral {
 		t.Errorf("got %+v", got)
+	}
+}
+
+func TestAProblemHasOneColorEverywhere(t *testing.T) {
+	statuses := map[api.AttentionKind]api.MachineStatus{
+		api.AttentionNodeDisconnected: api.StatusDisconnected,
+		api.AttentionAwaitingApproval: api.StatusAwaitingApproval,
+		api.AttentionSetupFailed:      api.StatusFailed,
+		api.AttentionConflict:         api.StatusFailed,
+	}
+	for _, kind := range api.AttentionKinds {
+		a := api.AttentionItem{Kind: kind, Severity: kind.Severity()}
+		m := api.MachineView{Status: cmp.Or(statuses[kind], api.StatusInService), Attention: &a}
+		want := attentionItem(requestOf(api.Admin, ""), a).Tone
+		cell := machineStatusCell(&m)
+		if got := cmp.Or(cell.WarningTone, cell.Badge); got != want {
+			t.Errorf("%s is %s in the list of machines, and %s on the overview", kind, got, want)
+		}
+		unit := newRackView([]api.MachineView{m}, nil).Racks[0].Units[0]
+		if unit.Tone != want && a.Severity != api.SeverityInfo { // a rack does not show pending decisions
+			t.Errorf("%s is %s in the racks, and %s on the overview", kind, unit.Tone, want)
+		}
+	}
+}
+
+func TestOverviewShowsEveryNodeThatTookAModuleDown(t *testing.T) {
+	s := api.FleetStatus{AttentionTotals: map[string]int{"module_down": 5, "node_disconnected": 5}}
+	for _, id := range []string{"a", "b", "c", "d", "e"} {
+		node := api.ObjectRef{Kind: api.RefNode, ID: id}
+		s.Attention = append(s.Attention,
+			api.AttentionItem{Kind: api.AttentionModuleDown, Severity: api.SeverityCritical, CausedBy: node},
+			api.AttentionItem{Kind: api.AttentionNodeDisconnected, Severity: api.SeverityWarning, Object: node})
+	}
+	c := attentionCard(visit(api.Admin, "", "/"), s)
+	if shown := len(c.Body[0].(itemList)); shown != 5 || c.Note != "5 items" {
+		t.Errorf("the card shows %d of %s, want 5 of 5 items", shown, c.Note)
 	}
 }

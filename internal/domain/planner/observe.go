@@ -312,6 +312,8 @@ func (o *observer) observeDeclared(p *api.BlueprintPlacement, current, anyPhase 
 		case line != nil && line.Withheld && line.Released(): // a revoked account, which is rightly absent
 		case line != nil && line.Released():
 			reason = fmt.Sprintf("the agent no longer manages %s", ref)
+		case line != nil && line.Outcome == resource.OutcomeFailed:
+			reason = fmt.Sprintf("%s has failed%s", ref, reasonSuffix(line.Reason))
 		case line != nil && line.Outcome != resource.OutcomeOK && line.Outcome != resource.OutcomeChanged:
 			reason = fmt.Sprintf("%s is %s%s", ref, line.Outcome, reasonSuffix(line.Reason))
 		case ref == resource.AgentPackage && o.restarting:

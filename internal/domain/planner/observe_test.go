@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
@@ -97,9 +99,9 @@ func TestObserve(t *testing.T) {
 		{name: "shared resource stays for a declared placement", holds: 7, report: "7 timer: ok package:nginx, forgotten file:/etc/web-3", owned: all,
 			wantHolds: 7, reconciled: 7, want: "1 up; 2 up"},
 		{name: "resources not ok", holds: 7, report: "7 timer: ok package:nginx, kept file:/etc/web-1 locally modified, failed file:/etc/web-2 no space", owned: all,
-			wantHolds: 7, reconciled: 7, want: "1 file:/etc/web-1 is kept: locally modified; 2 file:/etc/web-2 is failed: no space"},
+			wantHolds: 7, reconciled: 7, want: "1 file:/etc/web-1 is kept: locally modified; 2 file:/etc/web-2 has failed: no space"},
 		{name: "shared resource not ok", holds: 7, report: "7 timer: failed package:nginx locked", owned: all,
-			wantHolds: 7, reconciled: 7, want: "1 package:nginx is failed: locked; 2 package:nginx is failed: locked"},
+			wantHolds: 7, reconciled: 7, want: "1 package:nginx has failed: locked; 2 package:nginx has failed: locked"},
 		{name: "unknown outcome is not healthy", holds: 7, report: "7 timer: wonderful package:nginx", owned: all,
 			wantHolds: 7, reconciled: 7, want: "1 package:nginx is wonderful; 2 package:nginx is wonderful"},
 		{name: "declaration rejected or incomplete", holds: 7, report: "7 declaration: ok package:nginx, failed declaration the disk is full", owned: all,
@@ -184,15 +186,18 @@ func TestObserveHealth(t *testing.T) {
 		{"probed before the apply", "ok", []api.PlacementHealth{{ID: "1", Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Healthy: true, CaughtUp: true, Outdated: true}},
 		{"it is behind", "ok", []api.PlacementHealth{{ID: "1", Generation: 1, Healthy: true, Reason: "503"}}, planner.SeenPlacement{ID: "1", Healthy: true, Reason: "503"}},
 		{"it is down", "ok", []api.PlacementHealth{{ID: "1", Generation: 1, CaughtUp: true, Reason: "refused"}}, planner.SeenPlacement{ID: "1", Reason: "refused"}},
-		{"it is not as declared", "failed", []api.PlacementHealth{{ID: "1", Generation: 1, Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web is failed", Failed: true, Doubtful: true, Answers: true}},
-		{"failed, and not probed since", "failed", []api.PlacementHealth{{ID: "1", Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web is failed", Failed: true, Doubtful: true}},
+		{"it is not as declared", "failed", []api.PlacementHealth{{ID: "1", Generation: 1, Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web has failed", Failed: true, Doubtful: true, Answers: true}},
+		{"failed, and not probed since", "failed", []api.PlacementHealth{{ID: "1", Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web has failed", Failed: true, Doubtful: true}},
 		{"a helper has died", "ok", []api.PlacementHealth{{ID: "1", Generation: 1, Serving: true, Reason: "exit 1"}},
 			planner.SeenPlacement{ID: "1", Reason: "exit 1", Doubtful: true, Answers: true}},
-		{"failed and down", "failed", []api.PlacementHealth{{ID: "1", Generation: 1}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web is failed", Failed: true}},
+		{"failed and down", "failed", []api.PlacementHealth{{ID: "1", Generation: 1}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web has failed", Failed: true}},
 	} {
 		s := new(planner.ObserveCache).Observe(r, "n", planner.Observed{Report: parseReport(t, "1 timer: "+c.line+" file:/etc/web"), Health: c.health})
-		if len(s.Placements) != 1 || s.Placements[0] != c.want {
-			t.Errorf("%s: %+v", c.name, s.Placements)
+		if c.want.Failed {
+			c.want.FailedResources = []resource.Ref{"file:/etc/web"}
+		}
+		if diff := cmp.Diff([]planner.SeenPlacement{c.want}, s.Placements); diff != "" {
+			t.Errorf("%s: Observe returned other placements (-want +got):\n%s", c.name, diff)
 		}
 	}
 
@@ -203,7 +208,7 @@ func TestObserveHealth(t *testing.T) {
 		Health: []api.PlacementHealth{{ID: "1", Generation: 1, Healthy: true, CaughtUp: true}},
 	})
 	want := planner.SeenPlacement{ID: "1", Healthy: true, CaughtUp: true, Outdated: true, InProgress: "file:/etc/web: downloading"}
-	if got := s.Placements[0]; got != want {
+	if got := s.Placements[0]; !cmp.Equal(got, want) {
 		t.Errorf("during a job, the placement is %+v, want %+v", got, want)
 	}
 }
@@ -277,7 +282,7 @@ func TestObserveAgentUpgrade(t *testing.T) {
 	} {
 		report := parseReport(t, "1 timer: changed package:muster-host")
 		report.Restarting = restarting
-		if s := new(planner.ObserveCache).Observe(r, "n", planner.Observed{Report: report}); len(s.Placements) != 1 || s.Placements[0] != want {
+		if s := new(planner.ObserveCache).Observe(r, "n", planner.Observed{Report: report}); len(s.Placements) != 1 || !cmp.Equal(s.Placements[0], want) {
 			t.Errorf("restarting = %v: %+v", restarting, s.Placements)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 // A remedy is what a person should do about a line of the plan's report. The console shows a button in place of
-// the command, so the action must be a whole clause without it. TestRemediesAreWholeClauses checks that.
+// the command, so the action must be a whole clause without it. TestAdviceIsWhole checks that.
 type remedy struct {
 	// action is an imperative, such as "move one replica". It is empty if the command only shows details.
 	action  string

@@ -89,7 +89,7 @@ func TestAttention(t *testing.T) {
 		return []api.PlanLine{{Node: "n1", Module: "app", Placement: "p1", Text: "no room", Since: now.Add(-d)}}
 	}
 	longWaitItem := "plan_waiting|placement p1|m001-id|module app: has been waiting since " + now.Add(-work.LongWait).UTC().Format(time.DateTime) +
-		" UTC: no room; to give app a version that does not need that, run muster module add FILE|muster machine explain n1"
+		" UTC: no room; if app itself is at fault and you have a corrected version, run muster module add FILE|muster machine explain n1"
 	awaitWindow := func(f *Fleet, others ...api.PlanLine) {
 		f.Target.Rollouts = []api.Rollout{{ID: "ro", Kind: api.RolloutReboot, State: api.RolloutProgressing, Nodes: []api.RolloutNode{{ID: "n1", Step: api.RebootPending}}}}
 		f.Rollouts = f.Target.Rollouts

@@ -17,7 +17,7 @@ func TestOnlyAModuleWithoutPlacementsIsGivenUp(t *testing.T) {
 		want   string
 	}{
 		{"app", api.PolicyNoProvision, "it is pending; to end the cordon, run muster machine uncordon web01"},
-		{"app", api.PolicyInService, "it is pending; to give app a version that does not need that, run muster module add FILE"},
+		{"app", api.PolicyInService, "it is pending; if app itself is at fault and you have a corrected version, run muster module add FILE"},
 		{"new", api.PolicyInService, "it is pending; to give up the module, run muster module rm new"},
 	} {
 		f, r := healthyFleet(2)

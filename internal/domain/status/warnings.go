@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 // AddWarnings adds to h the warnings that the placements in the target blueprint report about their applications.
@@ -78,6 +79,20 @@ func (f *Fleet) checkWarnings(l *itemList) {
 		if w.Level == api.LevelError {
 			kind = api.AttentionModuleError
 		}
-		l.add(kind, moduleSubject(w.Module), w.String(), "module explain "+cmp.Or(w.Name, w.Placement))
+		command := "module explain " + cmp.Or(w.Name, w.Placement)
+		w.Name = cmp.Or(f.placementTitle(w.Placement), w.Name)
+		l.add(kind, moduleSubject(w.Module), w.String(), command)
 	}
+}
+
+// placementTitle returns the display name of a placement in the target blueprint, or "".
+func (f *Fleet) placementTitle(id string) string {
+	for _, n := range valueOrZero(f.Target).Nodes {
+		for i := range n.Placements {
+			if p := &n.Placements[i]; p.ID == id {
+				return display.PlacementTitle(p.Name, p.Module, n.ID, api.NodeTitle(n.ID, n.Hostname, ""))
+			}
+		}
+	}
+	return ""
 }

@@ -105,7 +105,7 @@ resources:
 - service: {name: app}
 `) + clitest.Wait)
 
-	f.Expect(cmdutil.ExitFailed, "", "machine label web1 zone-"+clitest.Wait, `app-\w+ on web1 .* keeps the last value of label zone`)
+	f.Expect(cmdutil.ExitFailed, "", "machine label web1 zone-"+clitest.Wait, `app on web1 .* keeps the last value of label zone`)
 	f.Succeed("machine label web1 zone=a"+clitest.Wait, "done")
 
 	f.Succeed("machine label web1 role-"+clitest.Wait, "done")
@@ -113,7 +113,7 @@ resources:
 		t.Errorf("after the wait, web1 has the declaration:\n%s\nwant it without module app", shown)
 	}
 	// The minimum keeps the next placement from leaving.
-	f.Expect(cmdutil.ExitFailed, "", "machine label web2 role- --wait --timeout 3s", `timed out .*app-\w+ has yet to leave web2`)
+	f.Expect(cmdutil.ExitFailed, "", "machine label web2 role- --wait --timeout 3s", `timed out .*app has yet to leave web2`)
 }
 
 func TestResumeIsRefusedDuringTheRollbackOfAValue(t *testing.T) {
@@ -141,5 +141,5 @@ resources:
 
 	f.Succeed("machine label web2 role=db tier=ok"+clitest.Wait, "done")
 	f.Succeed("module placements db", `web2 +healthy`)
-	f.Expect(cmdutil.ExitFailed, "", "machine label web3 role=db tier=bad"+clitest.Wait, `db-\w+ on web3 .* failed: .*bad argument`)
+	f.Expect(cmdutil.ExitFailed, "", "machine label web3 role=db tier=bad"+clitest.Wait, `db on web3 .* failed: .*bad argument`)
 }

@@ -187,10 +187,6 @@ var waitCases = map[string]waitCase{
 		},
 		overdue: true, text: "stalled: ",
 	},
-	"replica of a module that serves": {
-		reach: []string{"module add FILE" + clitest.Wait, "module add TWICE --yes"},
-		text:  "module app: app has 1/2 replicas",
-	},
 	"stalled update": {
 		reach:   []string{"module add MODULE" + clitest.Wait, "module add UPDATE --yes"},
 		overdue: true, text: "stalled: ",
@@ -320,6 +316,17 @@ func TestEveryWaitEnds(t *testing.T) {
 			testbed.WaitFor(t, "muster "+command+" to end the wait", func() bool { return !wait.MatchString(f.print("status")) })
 		})
 	}
+}
+
+// TestMissingReplicaAsksForANode covers the one wait whose way out is a machine, and not a command.
+func TestMissingReplicaAsksForANode(t *testing.T) {
+	t.Parallel()
+	f := startWaitFleet(t, true)
+	f.Succeed(f.expand.Replace("module add FILE" + clitest.Wait))
+	f.Succeed(f.expand.Replace("module add TWICE --yes"))
+	f.Eventually("status", `module app: app needs a second node\n`)
+	f.AddNode("SIM00002", "web2", "--disks SIM00002-1")
+	f.Eventually("status", "Nothing needs attention")
 }
 
 // awaitExit returns the command that is printed with a wait.
