@@ -77,7 +77,7 @@ func TestHaltedClientIsNamedWithTheWayOut(t *testing.T) {
 	crashes := f.crashesOn("app", "/etc/app", "10.0.0.2")
 	f.node("n1").Policy = api.PolicyQuiesce
 	f.runFor(15*time.Minute, crashes, f.listsOnlyRunning())
-	f.expectReport("app-n4 on n4 knows no other live address of db, and the rollout of list db to app is halted; to go on: muster rollout resume")
+	f.expectReport("app-n4 on n4 knows no other live address of db, and the rollout of list db to app is halted; resume it: muster rollout resume")
 
 	f.node("n1").Policy = api.PolicyInService
 	f.runFor(5*time.Minute, crashes)

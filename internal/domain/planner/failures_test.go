@@ -354,7 +354,7 @@ func TestBelowMinimum(t *testing.T) {
 	f.add("n2", 0, "")
 	f.want(`{"module":"web","version":1,"place":{"replicas":3,"minimum":3},"moves":"surge","resources":[{"container":{"name":"web","image":"web"}}]}`)
 	f.converge()
-	want := "web has 2/3 replicas, below its minimum of 3; 0/2 nodes available: 2 already hosting a replica"
+	want := "web has 2/3 replicas, below its minimum of 3; 0/2 nodes available: 2 already hosting a replica; web needs a third node"
 	if !slices.ContainsFunc(f.report.Refused, func(l api.PlanLine) bool { return l.Text == want }) {
 		t.Errorf("%+v", f.report.Refused)
 	}

@@ -111,7 +111,7 @@ func TestNetworkIsRemovedFromOneNodeAtATime(t *testing.T) {
 	f.reportRevert("n1", "")
 	f.expectVersions("-11")
 	f.wantReport("is still being removed from n1: its node reverted the change")
-	f.wantReport("to try again: muster machine config report n1 --now")
+	f.wantReport("and try again: muster machine config report n1 --now")
 
 	f.want(networkModule(1, "192.0.2.1", eachNode))
 	f.plan()

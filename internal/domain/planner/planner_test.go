@@ -222,7 +222,7 @@ func TestDisputedAddress(t *testing.T) {
 func TestFitsNoNode(t *testing.T) {
 	const rest = `,"resources":[{"file":{"path":"/srv/a","content":"x"}}]}`
 	for _, c := range []struct{ name, module, want string }{
-		{"labels", `{"module":"a","version":1,"place":{"each_node":true,"where":{"gpu":"yes"}}` + rest, "cannot place a: 0/3 nodes available: 3 missing required labels"},
+		{"labels", `{"module":"a","version":1,"place":{"each_node":true,"where":{"gpu":"yes"}}` + rest, "cannot place a: 0/3 nodes available: 3 missing required labels; a needs a node with gpu=yes"},
 		{"needs", `{"module":"a","version":1,"place":{"each_node":true,"where":{"rack":"r1"}},"needs":{"arch":"riscv64"}` + rest, "cannot place a: 0/3 nodes available: 2 missing required labels, 1 missing arch riscv64"},
 		{"base", `{"module":"a","version":1,"base":true,"place":{"each_node":true},"needs":{"arch":"riscv64"}` + rest, "cannot place a: 0/3 nodes available: 3 missing arch riscv64"},
 		{"no disk", `{"module":"a","version":1,"place":{"each_disk":true,"where":{"rack":"r3"}}` + rest, "cannot place a: 0/3 nodes available: 2 missing required labels, 1 missing an in-service disk outside the pool"},
@@ -252,7 +252,7 @@ func TestFitsNoNode(t *testing.T) {
 	f := newFleet(t)
 	f.want(timeModule)
 	_, report := planner.Plan(f.input())
-	if got, want := joinLines(report.Refused), "cannot place time: the fleet has no nodes"; got != want {
+	if got, want := joinLines(report.Refused), "cannot place time: the fleet has no nodes; time needs a node"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -60,8 +60,6 @@ func (p *plan) adviseNodes(m *module.Module, placed, missing int, whyNot func(no
 	if labels := display.LabelPairs(m.Place.Where); len(labels) > 0 {
 		need += " with " + api.JoinList(labels)
 	}
-	line := &p.report.Refused[len(p.report.Refused)-1]
-	line.Text += "; " + need
 
 	// If nodes have those labels already, the remedy is more likely to repair one than to add one.
 	var unfit []int
@@ -74,7 +72,10 @@ func (p *plan) adviseNodes(m *module.Module, placed, missing int, whyNot func(no
 			unfit = append(unfit, i)
 		}
 	}
-	if len(unfit) > 0 {
+	line := &p.report.Refused[len(p.report.Refused)-1]
+	if len(unfit) == 0 {
+		line.Text += "; " + need
+	} else { // the text already counts what is wrong with them
 		need += fmt.Sprintf(", but %s is %s", p.nodes[unfit[0]].title(), whyNot(unfit[0]))
 	}
 	if len(unfit) > 1 {
@@ -131,8 +132,12 @@ func (p *plan) suspectValues(n *node, pl *api.BlueprintPlacement) (names []strin
 
 // overdueExit returns the way out for the node's placement, whose phase has outlasted its deadline for the given reason.
 func (p *plan) overdueExit(n *node, pl *api.BlueprintPlacement, reason api.PlanReason) work.Exit {
-	if pl.Progress.Phase == api.PhaseStarting && reason == api.PlanUnhealthy {
-		if values := p.suspectValues(n, pl); len(values) > 0 {
+	if pl.Progress.Phase == api.PhaseStarting {
+		values := p.suspectValues(n, pl)
+		switch {
+		case reason == reasonNodeDisconnected:
+			return work.LostNodeExit(n.planned.ID)
+		case reason == api.PlanUnhealthy && len(values) > 0:
 			return work.ValueExit(n.planned.ID, values)
 		}
 	}
