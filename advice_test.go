@@ -4,6 +4,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"path/filepath"
 	"regexp"
 	"strconv"
@@ -65,7 +66,10 @@ func findDanglingAdvice(root ast.Node) (texts []string) {
 		text := ""
 		switch n := n.(type) {
 		case *ast.CompositeLit:
-			if name, isName := n.Type.(*ast.Ident); isName && name.Name == "remedy" && len(n.Elts) > 0 {
+			switch types.ExprString(n.Type) {
+			case "Exit", "work.Exit": // its purpose is never shown without its command
+				return false
+			case "remedy":
 				text = "; " + joinedText(n.Elts[0])
 			}
 		case *ast.BasicLit:
