@@ -123,7 +123,8 @@ func (p *plan) suspectValues(n *node, pl *api.BlueprintPlacement) (names []strin
 		key, isValue := strings.CutPrefix(name, module.ValuePrefix)
 		_, isOwn := n.input.Values[key]
 		hasChanged := slices.ContainsFunc(pl.Changes, func(c api.InputChange) bool { return c.Name == name })
-		if isValue && (hasChanged || isOwn && isProven) {
+		isSuspect := hasChanged || isOwn && isProven
+		if isValue && isSuspect {
 			names = append(names, name)
 		}
 	}
@@ -169,7 +170,8 @@ func (p *plan) reportHalt(mod *moduleState, r *api.Rollout) {
 // turn. It does so only if nothing is wrong with the rollout or the node.
 func (p *plan) reportTurn(mr *moduleRollout, n *node, reason string) {
 	isProgressing := mr.rollout != nil && mr.rollout.State == api.RolloutProgressing && mr.progress.lost == 0
-	if isProgressing && n.isReachable() && !n.isConfigPaused() && !n.isDrained() {
+	isDeferred := !n.isReachable() || n.isConfigPaused() || n.isDrained()
+	if isProgressing && !isDeferred {
 		p.report.Waits[len(p.report.Waits)-1].Turn = reason
 	}
 }

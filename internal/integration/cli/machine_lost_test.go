@@ -17,7 +17,7 @@ func startWithDeadServer(t *testing.T, machines int) *clitest.Fleet {
 	_, bmc := f.Dev.BMC(1)
 	f.Succeed("machine bmc confirm web1 --username admin --yes --address " + bmc + " --password-file " + f.Dev.BMCPasswordFile())
 	f.Succeed("machine power off web1 --now --reason test --yes")
-	f.Eventually("status", `(?s)1 disconnected.*Needs attention \(\d\):\n  module mail: .*node web1: .*powered off; it took down mail\n`)
+	f.Eventually("status", `(?s)1 disconnected.*Needs attention \(\d\):\n  node web1: .*powered off; it took down mail\n`)
 	return f
 }
 

@@ -407,6 +407,9 @@ func TestEveryPageAndDialog(t *testing.T) {
 			if r.StatusCode != http.StatusOK {
 				t.Errorf("%s is offered, but fails: %.300s", path, textOf(r.element("content")))
 			}
+			if strings.HasPrefix(path, "/docs/") {
+				return // its fixed text uses the demo's serial numbers as examples
+			}
 			for _, n := range nodes {
 				if n.ID != own.NodeID && (strings.Contains(r.body, n.ID) || n.Serial != "" && strings.Contains(r.body, n.Serial)) {
 					t.Errorf("%s mentions node %s", path, n.Title())

@@ -48,7 +48,7 @@ func TestConsoleSpeaksToAPerson(t *testing.T) {
 	})
 
 	t.Run("the nodes that wait for their turn are one line", func(t *testing.T) {
-		m, err := module.Parse("accounts.yaml", []byte(`{module: accounts, place: {each_node: true}, rollout: {min_healthy: 5m},
+		m, err := module.Parse("accounts.yaml", []byte(`{module: accounts, version: 1, place: {each_node: true}, rollout: {min_healthy: 5m},
 			resources: [{file: {path: /etc/accounts, content: a}}]}`))
 		check(t, err)
 		check(t, errorOf(f.admin.AddModule(t.Context(), api.AddModuleRequest{Module: m})))
