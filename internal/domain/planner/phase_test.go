@@ -14,7 +14,7 @@ import (
 func (f *fleet) needs(kind api.AttentionKind) (text string) {
 	for _, l := range slices.Concat(f.report.Waits, f.report.Notes) {
 		if l.Attention == kind {
-			text += l.Text + "\n" + l.Command + "\n"
+			text += l.Text + " (" + l.Command + ")\n"
 		}
 	}
 	return text

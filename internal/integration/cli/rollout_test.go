@@ -94,7 +94,7 @@ func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 	// deadline passes before the first probe.
 	broken := add(three + "health: {port: 80, path: /missing}\nrollout: {deadline: 1s, auto_rollback: false}")
 	f.EventuallyExits(cmdutil.ExitFailed, broken+wait, "version 2 (has|is) halted")
-	f.EventuallyExits(cmdutil.ExitFailed, "rollout status db", `db-\d +web\d.* 2 +unhealthy .*status 404`)
+	f.EventuallyExits(cmdutil.ExitFailed, "rollout status db", `web\d.* db-\d +2 +unhealthy .*status 404`)
 	f.Eventually("rollout ls", `db +version 1 to 2 +halted +0/3 +1 `)
 	f.Expect(cmdutil.ExitFailed, "", "rollout status db", `db-\d +web\d.* 1 +pending`, "muster rollout undo db")
 	f.Expect(cmdutil.ExitFailed, "", "rollout status db -o json", `"state": "halted"`)
