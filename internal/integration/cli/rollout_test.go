@@ -96,7 +96,7 @@ func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 	f.EventuallyExits(cmdutil.ExitFailed, broken+wait, "version 2 (has|is) halted")
 	f.EventuallyExits(cmdutil.ExitFailed, "rollout status db", `web\d.* db-\d +2 +unhealthy .*status 404`)
 	f.Eventually("rollout ls", `db +version 1 to 2 +halted +0/3 +1 `)
-	f.Expect(cmdutil.ExitFailed, "", "rollout status db", `db-\d +web\d.* 1 +pending`, "muster rollout undo db")
+	f.Expect(cmdutil.ExitFailed, "", "rollout status db", `web\d.* db-\d +1 +pending`, "muster rollout undo db")
 	f.Expect(cmdutil.ExitFailed, "", "rollout status db -o json", `"state": "halted"`)
 	f.Expect(cmdutil.ExitConflict, "", "rollout pause db", "already halted")
 	if status := f.Succeed("status", `rollout of db version 2: halted: .*\n +muster rollout status db\n`); strings.Count(status, "halted") != 1 {
