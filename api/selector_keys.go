@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"muster.internal/api/resource"
+	"muster.internal/api/selector"
 )
 
 // The keys that a selector, such as "state=in_service", can use besides labels. Disks and boot
