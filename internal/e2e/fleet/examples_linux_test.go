@@ -25,27 +25,31 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// Each file in examples/ is delivered by a real control plane to a new machine that lacks its
-// packages. It must converge in one apply, change nothing in the second, have its effect, and be
-// removed as examples/README.md says.
-func TestExamplesForReal(t *testing.T) {
-	testbed.Part(t, "examples-debian12")
-	testExamples(t, "bookworm", "")
+// Each declaration in testdata/examples is delivered by a real control plane to a new machine that
+// lacks its packages. It must converge in one apply, change nothing in the second, have its effect,
+// survive a mistake, and be undone when it is removed.
+func TestDeclarationsForReal(t *testing.T) {
+	testbed.Part(t, "declarations-debian12")
+	testDeclarations(t, "bookworm")
 }
 
-func TestExamplesForRealOnDebian13(t *testing.T) {
-	testbed.Part(t, "examples-debian13")
-	testExamples(t, "trixie", " docker-cli")
+func TestDeclarationsForRealOnDebian13(t *testing.T) {
+	testbed.Part(t, "declarations-debian13")
+	testDeclarations(t, "trixie")
 }
 
 // examplesRoot returns a Debian root with a local repository of the packages that the examples install.
-func examplesRoot(t *testing.T, release, morePackages string) string {
-	return debianWithRepository(t, release,
-		"ca-certificates openssh-server sudo nftables nginx prometheus-node-exporter redis-server docker.io"+morePackages)
+func examplesRoot(t *testing.T, release string) string {
+	packages := "ca-certificates openssh-server sudo nftables nginx prometheus-node-exporter redis-server docker.io " +
+		"haproxy chrony nfs-common procps kmod"
+	if release != "bookworm" { // there, docker.io contains the client
+		packages += " docker-cli"
+	}
+	return debianWithRepository(t, release, packages)
 }
 
-func testExamples(t *testing.T, release, morePackages string) {
-	root := examplesRoot(t, release, morePackages)
+func testDeclarations(t *testing.T, release string) {
+	root := examplesRoot(t, release)
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {
 		return
@@ -91,7 +95,7 @@ type upstream struct {
 	certificate []byte // PEM
 }
 
-var upstreamHosts = []string{"github.com", "download.docker.com"}
+var upstreamHosts = []string{"github.com", "download.docker.com", "apt.example.net"}
 
 func startUpstream(t *testing.T, root, release string) upstream {
 	t.Helper()
@@ -135,17 +139,23 @@ func (m exampleMachine) useUpstream() {
 
 var downloadFields = regexp.MustCompile(`(url: https://[^/]+(\S+)\s+sha256: )\w+`)
 
-// example returns a file of examples/ with pairs of strings replaced, and with the
+// example returns a file of testdata/examples with pairs of strings replaced, and with the
 // checksums of the stand-ins.
 func (m exampleMachine) example(name string, change ...string) string {
 	m.Helper()
-	text := m.readText("../../../examples/" + name + ".yaml")
+	text := m.readText("testdata/examples/" + name + ".yaml")
 	for i := 0; i < len(change); i += 2 {
 		if !strings.Contains(text, change[i]) {
 			m.Fatalf("%s.yaml does not contain %q", name, change[i])
 		}
 		text = strings.ReplaceAll(text, change[i], change[i+1])
 	}
+	return m.withUpstreamChecksums(text)
+}
+
+// withUpstreamChecksums replaces the checksum of each download in text by that of its stand-in.
+func (m exampleMachine) withUpstreamChecksums(text string) string {
+	m.Helper()
 	return downloadFields.ReplaceAllStringFunc(text, func(fields string) string {
 		parts := downloadFields.FindStringSubmatch(fields)
 		return fmt.Sprintf("%s%x", parts[1], sha256.Sum256([]byte(m.readText(m.upstream.dir+parts[2]))))
@@ -419,7 +429,7 @@ func (m exampleMachine) testDockerReplacesDebian() {
 	m.script("apt-get update; DEBIAN_FRONTEND=noninteractive apt-get install -y docker.io; docker volume create kept")
 	m.wantDocker("json-file false")
 	before := m.mainPID("docker")
-	m.reject(m.readText("../../../examples/docker.yaml"), "file:/etc/apt/keyrings/docker.asc") // not the stand-in's checksum
+	m.reject(m.readText("testdata/examples/docker.yaml"), "file:/etc/apt/keyrings/docker.asc") // not the stand-in's checksum
 	if m.mainPID("docker") != before {
 		m.Error("dockerd was stopped although the key was refused")
 	}

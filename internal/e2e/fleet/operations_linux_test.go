@@ -44,8 +44,8 @@ node-exporter  v1,-    v1,-      v1,-    -,-      v2,-     v1,-    v2,-    v1,- 
 docker         v1,-    v1,-      v1,-    -,-      v2,-     v1,-    v2,-    v1,-     off,-    v1,-
 `
 
-// exampleServices are the rows from examples/, with the service of each. They install packages, and
-// are left out of the short form.
+// exampleServices are the rows from testdata/examples, with the service of each. They install packages,
+// and are left out of the short form.
 var exampleServices = map[string]string{
 	"ssh": "ssh", "firewall": "nftables", "nginx": "nginx", "node-exporter": "node_exporter", "docker": "docker",
 }
@@ -78,7 +78,7 @@ func TestRemainingOperationsForReal(t *testing.T) {
 func testOperations(t *testing.T, selected func(column int) bool) {
 	root, withExamples := debianRoot(t), testbed.Full()
 	if withExamples {
-		root = examplesRoot(t, "bookworm", "")
+		root = examplesRoot(t, "bookworm")
 	}
 	if !inNamespace(t) {
 		return

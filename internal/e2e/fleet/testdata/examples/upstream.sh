@@ -33,8 +33,15 @@ fi
 repack containerd containerd.io 'Conflicts: containerd, runc\nReplaces: containerd, runc\nProvides: containerd, runc'
 repack docker.io docker-ce "Depends: $needs\nConflicts: docker.io"
 
+# Two versions of a package, so that a pin makes a difference.
+for version in 1.4.2-1 1.5.0-1; do
+	mkdir -p "$work/tool/DEBIAN"
+	printf "Package: vendor-tool\nVersion: $version\nArchitecture: all\nMaintainer: test <test@example.net>\nDescription: stand-in\n" >"$work/tool/DEBIAN/control"
+	dpkg-deb -Znone -b "$work/tool" "pool/vendor-tool_$version.deb"
+done
+
 index=stable/binary-$arch/Packages
-dpkg-scanpackages pool >"dists/$release/$index"
+dpkg-scanpackages --multiversion pool >"dists/$release/$index"
 export GNUPGHOME="$work/gnupg"
 mkdir -m 700 "$GNUPGHOME"
 trap 'gpgconf --kill gpg-agent' EXIT

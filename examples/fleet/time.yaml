@@ -1,0 +1,16 @@
+# Production serves the time to the site, also while the internet is down.
+module: time-production
+from: ../roles/chrony
+place: {each_node: true, where: {env: production}}
+vars:
+  clients: [192.0.2.0/24]
+  local_stratum: 8
+---
+# Staging follows it, and answers only the monitoring host.
+module: time-staging
+from: ../roles/chrony
+place: {each_node: true, where: {env: staging}}
+vars:
+  pools: []
+  servers: [192.0.2.12]
+  clients: [192.0.2.1]
