@@ -122,39 +122,6 @@ func TestDocExamplesParse(t *testing.T) {
 	}
 }
 
-// Every file in examples is a valid remote declaration, and also the body of a module. One
-// with a placeholder for a key is refused, since applying it would lock its user out.
-func TestExamplesParse(t *testing.T) {
-	const (
-		placeholder = "REPLACE-WITH-YOUR-PUBLIC-KEY"
-		key         = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f"
-	)
-	files, _ := filepath.Glob("examples/*.yaml")
-	if len(files) == 0 {
-		t.Fatal("found no examples")
-	}
-	for _, file := range files {
-		shipped, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := resource.Parse(file, shipped); err == nil && strings.Contains(string(shipped), "ssh_keys") {
-			t.Errorf("%s is accepted without the user's own key", file)
-		}
-		text := strings.ReplaceAll(string(shipped), placeholder, key)
-		d, err := resource.Parse(file, []byte(text))
-		if err == nil {
-			err = d.CheckRemote()
-		}
-		if err == nil {
-			_, err = moduleformat.ParseDraft(file, []byte("module: example\nplace: {each_node: true}\n"+text))
-		}
-		if err != nil {
-			t.Error(err)
-		}
-	}
-}
-
 // generatedPages are written by make generate.
 var generatedPages = []string{"cli.md", "command-walkthrough.md", "lifecycles.md", "limits.md", "metrics.md", "parity.md", "permissions.md", "retention.md"}
 

@@ -50,8 +50,10 @@ func testRoles(t *testing.T, release string) {
 	r := rolesRun{f}
 	hosttest.Run(t, exec.Command("ip", "addr", "add", strangerHost+"/24", "dev", "muster0"))
 	f.mustSucceed(nil, os.CopyFS(filepath.Join(f.dir, "examples"), os.DirFS("../../../examples")))
-	f.shell(`sed -i 's/192\.0\.2\./` + segment + `/g' examples/fleet/*.yaml`)
-	r.edit("time", "\nvars:\n", "\nvars:\n  set_clock: false\n") // the machines are containers
+	f.shell(`sed -i 's/192\.0\.2\./` + segment + `/g' examples/fleet/*/*.yaml`)
+	for _, name := range []string{"time/staging", "time/production"} {
+		r.edit(name, "\nvars:\n", "\nvars:\n  set_clock: false\n") // the machines are containers
+	}
 	f.shell("muster machine label n1 env=staging; muster machine label n2 env=production")
 
 	f.step("nginx", r.testNginx)
@@ -77,7 +79,7 @@ func (r rolesRun) edit(name, old, replacement string) {
 
 func (r rolesRun) apply(name string) {
 	r.Helper()
-	r.shell("muster apply -f examples/fleet/" + name + ".yaml --wait")
+	r.shell("muster apply -f examples/fleet/" + name + " --wait")
 }
 
 // A webAnswer has the parts of an HTTP response that the examples' variables decide.
@@ -300,7 +302,7 @@ func (r rolesRun) testUnchanged() {
 
 func (r rolesRun) testSiteRemoved() {
 	master := r.n2.mainPID("nginx")
-	r.edit("web", "{name: blog.example.com}", "{name: blog.example.com, enabled: false}")
+	r.edit("web/production", "{name: blog.example.com}", "{name: blog.example.com, enabled: false}")
 	r.apply("web")
 	r.awaitWeb(r.n2.address, "blog.example.com", productionShop)
 	r.n2.script("grep blog /var/www/blog.example.com/index.html")
@@ -311,8 +313,8 @@ func (r rolesRun) testSiteRemoved() {
 }
 
 func (r rolesRun) testSiteRefused() {
-	r.edit("web", `proxy: "http://`, `proxy: "htp://`)
-	r.wantRefusal("muster apply -f examples/fleet/web.yaml --wait", "nginx")
+	r.edit("web/staging", `proxy: "http://`, `proxy: "htp://`)
+	r.wantRefusal("muster apply -f examples/fleet/web --wait", "nginx")
 	r.n1.awaitScript("nginx -t")
 	r.awaitWeb(r.n1.address, "shop.staging.example.com", stagingShop)
 }

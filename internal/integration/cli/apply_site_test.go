@@ -23,3 +23,22 @@ func TestExampleSite(t *testing.T) {
 	f.Succeed(apply, "dry run: 15 to add", `tunnel.sh\].content:\n +\+ \(\d+ lines; -o json shows them\)`)
 	f.Succeed(apply+" -o json", "wg syncconf")
 }
+
+// TestRolesForReal runs these examples on real nodes. This follows their page, and keeps them valid in between.
+func TestExampleRoles(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	for _, dir := range []string{"roles", "fleet"} {
+		if err := os.CopyFS(filepath.Join(f.Dir, dir), os.DirFS("../../../examples/"+dir)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	f.Succeed("machine label web1 env=staging")
+	f.Succeed("machine label web2 env=production")
+	f.FollowPage(clitest.ReadPage(t, "../examples/README.md"))
+	f.Succeed("machine config show web2 --all", "file:/etc/nginx/sites-available/blog.example.com.conf")
+
+	f.Expect(cmdutil.ExitOK, "first", "secret set redis_staging_password")
+	f.Expect(cmdutil.ExitOK, "second", "secret set redis_password")
+	f.Succeed("apply --dry-run -f "+filepath.Join(f.Dir, "fleet"), "dry run: 8 to add, 0 to change")
+}

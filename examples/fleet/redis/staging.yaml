@@ -1,14 +1,8 @@
 module: redis-staging
-from: ../roles/redis
+from: ../../roles/redis
 place: {each_node: true, where: {env: staging}}
 vars:
   port: 6380
   password: "{{ secret_redis_staging_password }}"
   persistent: false
   max_memory: 64mb
----
-module: redis-production
-from: ../roles/redis
-place: {each_node: true, where: {env: production}}
-vars:
-  settings: {appendfsync: always, databases: 4}

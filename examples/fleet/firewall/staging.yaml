@@ -1,18 +1,8 @@
 # Only the monitoring host and production's load balancer can reach staging.
 module: firewall-staging
-from: ../roles/nftables
+from: ../../roles/nftables
 place: {each_node: true, where: {env: staging}}
 vars:
   rules:
   - {ports: [80, 6380, 8000-8081], sources: [192.0.2.1, 192.0.2.12]}
   - {ports: [123], protocol: udp, sources: [192.0.2.1]}
----
-module: firewall-production
-from: ../roles/nftables
-place: {each_node: true, where: {env: production}}
-vars:
-  log_dropped: true
-  rules:
-  - {ports: [80, 8080]}
-  - {ports: [123], protocol: udp}
-  - {ports: [6379, 8405], sources: [192.0.2.1, "2001:db8::/64"]}
