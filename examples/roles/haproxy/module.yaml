@@ -13,6 +13,7 @@ vars:
   metrics_port: 0 # serves /metrics for Prometheus, unless it is 0
 resources:
 - package: {name: haproxy}
+- package: {name: procps} # the unit reloads with /bin/kill, which a minimal Debian lacks
 
 - file:
     path: /etc/haproxy/haproxy.cfg
@@ -24,5 +25,6 @@ resources:
 
 # A reload lets open connections finish.
 - service: {name: haproxy, reload_on: ["file:/etc/haproxy/haproxy.cfg"]}
+  after: ["package:procps"]
   adopt: true # it may be running already
   resolve: take

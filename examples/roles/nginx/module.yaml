@@ -28,7 +28,7 @@ resources:
   when: item.enabled | default(true)
   after: ["package:nginx"]
 
-# This file includes each site by name, so that removing a site changes it, which reloads nginx.
+# This file includes each site by name, so that nginx loads no site that is not declared.
 - file:
     path: /etc/nginx/nginx.conf
     template_source: nginx.conf.j2

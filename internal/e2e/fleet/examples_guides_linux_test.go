@@ -207,5 +207,5 @@ func (g guideRun) testRemoval() {
 	g.ssh.wantLogin("bob", "", "id", "(bob)")
 	g.shell("muster module rm --yes basics")
 	g.n1.awaitScript("not id alice; test -d /home/alice; grep Debian /etc/motd; dpkg -s sudo")
-	g.n1.wantSettled()
+	g.waitUntil("the agent on n1 manages nothing", func() bool { return len(g.n1.applyAgain().Lines) == 0 })
 }
