@@ -84,13 +84,16 @@ func (f *exampleFleet) startMusterd() {
 	}
 }
 
-// step runs a subtest that uses the fleet.
+// step runs a subtest that uses the fleet. A failure ends the test, because each step builds on the earlier ones.
 func (f *exampleFleet) step(name string, run func()) {
-	f.whole.Run(name, func(t *testing.T) {
+	passed := f.whole.Run(name, func(t *testing.T) {
 		f.forSubtest(t)
 		defer f.forSubtest(f.whole)
 		run()
 	})
+	if !passed {
+		f.whole.FailNow()
+	}
 }
 
 // save writes a file in the operator's directory.

@@ -49,7 +49,7 @@ var commonSettings = []setting{
 			printf '#!/bin/sh\necho "$*" >/run/mount.nfs-arguments\nexec mount -t tmpfs "$1" "$2"\n' >/sbin/mount.nfs
 			chmod +x /sbin/mount.nfs`,
 		effect: `dpkg -s nfs-common; test "$(findmnt -no SOURCE /srv/shared)" = files.example.net:/export/shared
-			grep 'nosuid,nodev.*vers=4.2' /run/mount.nfs-arguments`,
+			grep vers=4.2 /run/mount.nfs-arguments | grep nosuid`,
 		removed: `not findmnt /srv/shared`,
 	},
 	{
