@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -24,8 +25,9 @@ type Set struct {
 	api.Configuration
 	// Errors lists the invalid fields, each as "FILE:LINE: FIELD".
 	Errors []api.FieldError
-	// Warnings describes what is valid but probably a mistake. Each starts with a file.
-	Warnings []string
+
+	warnings         []string
+	bases, usedBases []string // the paths of modules without a name, and those that "from" led to
 
 	sources map[string]source // by path in the configuration, such as "modules[2]"
 	defined map[string]source // by kind and name, such as "module web"; detects duplicate definitions
@@ -99,9 +101,9 @@ func (s *Set) addDocument(at source) {
 	case has(api.ObjectModule):
 		s.addModule(at, text)
 	case has(api.ObjectNode):
-		var n api.NodeLabels
+		var n api.NodeConfiguration
 		// Each of these three checks adds its own errors to s.Errors. The last one rejects a duplicate.
-		if s.decode(at, text, &n) && s.require(at, fields, "labels") && s.define(at, "node "+strings.ToLower(n.Node)) {
+		if s.decode(at, text, &n) && s.requireContent(at, n) && s.define(at, "node "+strings.ToLower(n.Node)) {
 			s.checkLabels(at, n.Labels)
 			s.sources[fmt.Sprintf("nodes[%d]", len(s.Nodes))] = at
 			s.Nodes = append(s.Nodes, n)
@@ -124,9 +126,33 @@ func (s *Set) addDocument(at source) {
 			s.sources[fmt.Sprintf("expected_machines[%d]", len(s.ExpectedMachines))] = at
 			s.ExpectedMachines = append(s.ExpectedMachines, d.Machine)
 		}
+	case has(api.ObjectBudget):
+		var d BudgetDocument
+		if s.decode(at, text, &d) && s.define(at, "the budget") {
+			at.prefix = string(api.ObjectBudget)
+			s.sources[at.prefix] = at
+			s.Budget = &d.Budget
+		}
+	case has(api.ObjectMaintenance):
+		var d MaintenanceDocument
+		if s.decode(at, text, &d) && s.define(at, "the maintenance schedule") {
+			at.prefix = string(api.ObjectMaintenance)
+			s.sources[at.prefix] = at
+			s.Maintenance = &d.Maintenance
+		}
 	default:
 		s.reportf(at, "", "unknown kind of document: it must have one of the keys %s", api.JoinList(api.ObjectKinds))
 	}
+}
+
+// A BudgetDocument is the disruption budget as it is written in a file.
+type BudgetDocument struct {
+	Budget api.BudgetConfiguration `json:"budget"`
+}
+
+// A MaintenanceDocument is the maintenance schedule as it is written in a file.
+type MaintenanceDocument struct {
+	Maintenance api.MaintenanceConfiguration `json:"maintenance"`
 }
 
 // A BootPolicyDocument is the boot policy as it is written in a file.
@@ -148,20 +174,33 @@ func (s *Set) addModule(at source, text []byte) {
 func (s *Set) addModuleWithVariables(at source, d moduledir.Document) {
 	d.TouchSources(at.open)
 	if d.IsBase() {
+		s.bases = append(s.bases, filepath.Clean(d.File))
 		return
 	}
 	expansion, errs := moduledir.Expand(d, at.open)
+	s.usedBases = append(s.usedBases, expansion.Bases...)
 	s.Errors = append(s.Errors, errs...)
-	s.Warnings = append(s.Warnings, expansion.Warnings...)
+	s.warnings = append(s.warnings, expansion.Warnings...)
 	if len(errs) == 0 {
 		at.expansion = expansion
 		s.keepModule(at, expansion.Module)
 	}
 }
 
+// Warnings describes what is valid in the files, but is probably a mistake. Each starts with a file.
+func (s *Set) Warnings() []string {
+	warnings := slices.Clone(s.warnings)
+	for _, base := range s.bases {
+		if !slices.Contains(s.usedBases, base) {
+			warnings = append(warnings, base+` is not applied: it has no "module" name, and no module names it in "from"`)
+		}
+	}
+	return warnings
+}
+
 func (s *Set) keepModule(at source, m module.Module) {
 	for _, warning := range moduledir.TemplateWarnings(m.Resources) {
-		s.Warnings = append(s.Warnings, at.file+": "+warning)
+		s.warnings = append(s.warnings, at.file+": "+warning)
 	}
 	if s.define(at, "module "+m.Name) {
 		s.sources[fmt.Sprintf("modules[%d]", len(s.Modules))] = at
@@ -187,6 +226,15 @@ func (s *Set) require(at source, fields map[string]any, names ...string) bool {
 		}
 	}
 	return len(s.Errors) == before
+}
+
+// requireContent reports whether the document of a node sets anything, and adds an error to s.Errors if it does not.
+func (s *Set) requireContent(at source, n api.NodeConfiguration) bool {
+	if n.Labels == nil && !n.Declares() {
+		s.reportf(at, "labels", "is required, unless the document has values or resources")
+		return false
+	}
+	return true
 }
 
 // define records that the named object is defined at the given source. If the object already has a

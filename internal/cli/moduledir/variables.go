@@ -10,6 +10,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/internal/cli/jinja"
 )
 
@@ -18,7 +19,9 @@ var lateRoots = []string{
 	"node", "placement", "values", "disk", "transient", "dns", "overlay", "module", module.Peers, module.Fleet, module.Admitted,
 }
 
-func isLate(name string) bool { return slices.Contains(lateRoots, name) || isAgentVariable(name) }
+func isLate(name string) bool {
+	return slices.Contains(lateRoots, name) || resource.IsAgentVariable(name)
+}
 
 // A definition is the value that one file gives to a variable.
 type definition struct {
@@ -95,6 +98,9 @@ func (v *variables) environment(item *any) jinja.Environment {
 // evaluate returns the value of a variable's definition or of a literal loop, with its expressions expanded.
 func evaluate(e jinja.Environment, file string, n *yaml.Node) (any, error) {
 	n = resolveAlias(n)
+	if n.Tag == "!unsafe" && n.Kind != yaml.ScalarNode {
+		return nil, errorAt(file, n, "put !unsafe before each text, not before a list or a map")
+	}
 	switch n.Kind {
 	case yaml.SequenceNode:
 		list := new(jinja.List)
@@ -131,7 +137,8 @@ func evaluate(e jinja.Environment, file string, n *yaml.Node) (any, error) {
 var (
 	yes         = regexp.MustCompile(`^(yes|Yes|YES|on|On|ON)$`)
 	no          = regexp.MustCompile(`^(no|No|NO|off|Off|OFF)$`)
-	leadingZero = regexp.MustCompile(`^0\d+$`)
+	leadingZero = regexp.MustCompile(`^0o?\d+$`)
+	decimal     = regexp.MustCompile(`^[-+]?[\d_]*\.[\d_]*([eE][-+]\d+)?$`)
 )
 
 // scalar returns the value of a scalar as Ansible reads it, which is by the rules of YAML 1.1.
@@ -146,7 +153,7 @@ func scalar(file string, n *yaml.Node) (any, error) {
 		return nil, errorAt(file, n, "YAML reads %s as an octal number; put it in quotes", n.Value)
 	case n.Tag == "!vault":
 		return nil, errorAt(file, n, "a module cannot hold a secret; store it with muster secret set, and use {{ secret_NAME }}")
-	case n.Tag == "!!float" && !strings.Contains(n.Value, "."): // such as the commit 1e10
+	case n.Tag == "!!float" && !decimal.MatchString(n.Value): // such as the commit 1e10
 		return n.Value, nil
 	}
 	var value any
