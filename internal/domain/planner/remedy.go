@@ -8,7 +8,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
-	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/work"
 )
 
@@ -57,8 +56,8 @@ func expungeRemedy(nodeID string) remedy {
 // rejection of the node with an index.
 func (p *plan) adviseNodes(m *module.Module, placed, missing int, whyNot func(node int) rejection) {
 	need := m.Name + " needs " + describeMissingNodes(placed, missing)
-	if labels := display.LabelPairs(m.Place.Where); len(labels) > 0 {
-		need += " with " + api.JoinList(labels)
+	if !m.Place.Where.IsZero() {
+		need += " with " + m.Place.Where.String()
 	}
 
 	// If nodes have those labels already, the remedy is more likely to repair one than to add one.
