@@ -89,7 +89,7 @@ func (a *application) run(ctx context.Context) (planning.Review, error) {
 	if err != nil {
 		return planning.Review{}, err
 	}
-	review, err := planning.ReviewApply(a.t, a.restricted, func() error { return a.applyObjects() })
+	review, err := planning.ReviewApply(a.t, a.restricted, a.applyObjects)
 	if err != nil {
 		return review, err
 	}
@@ -376,22 +376,13 @@ func compareObjects(before, after map[objectKey]object) []api.ObjectChange {
 	maps.Copy(union, after)
 	changes := []api.ObjectChange{}
 	for _, key := range sortedObjectKeys(union) {
-		c := api.ObjectChange{Change: api.ObjectChanged, Kind: key.kind, Name: union[key].name}
 		old, next := before[key].value, after[key].value
-		switch {
-		case next == nil:
-			c.Change = api.ObjectRemoved
-		case old == nil:
-			c.Change = api.ObjectAdded
-			fallthrough
-		default:
-			c.Fields = fielddiff.Compare(old, next)
-			c.Fields = append(c.Fields, compareOrder(old, next)...)
-			if len(c.Fields) == 0 {
-				continue
-			}
+		c, differs := fielddiff.Object(key.kind, union[key].name, old, next)
+		reordered := compareOrder(old, next)
+		if differs || len(reordered) > 0 {
+			c.Fields = append(c.Fields, reordered...)
+			changes = append(changes, c)
 		}
-		changes = append(changes, c)
 	}
 	return changes
 }
