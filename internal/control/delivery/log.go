@@ -71,7 +71,7 @@ func (s *Service) OpenLogStream(
 		if !r.Since.IsZero() {
 			d["since"] = r.Since
 		}
-		_, err = t.Audit(actionReadLogs, store.NodeSubject(n.ID), d)
+		_, err = t.Audit(power.ActionReadLogs, store.NodeSubject(n.ID), d)
 		return err
 	})
 }
@@ -222,9 +222,6 @@ func (s *Service) openJSON(sealed []byte, owner string, v any) error {
 	}
 	return json.Unmarshal(text, v)
 }
-
-// actionReadLogs is the audit action of a request for a node's logs.
-const actionReadLogs = power.ActionReadLogs
 
 // findLogKey returns the key with which a machine's agent verifies the tickets of log requests. A machine
 // receives that key during its setup. For a machine that was enrolled without a setup, the key is derived

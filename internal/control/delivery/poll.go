@@ -356,7 +356,7 @@ func NodeToWake(e api.AuditEntry) (node string, wakes bool) {
 		return id, false
 	}
 	switch e.Action {
-	case store.ActionDeclare, store.ActionCommand, store.ActionCommandCanceled, actionReadLogs:
+	case store.ActionDeclare, store.ActionCommand, store.ActionCommandCanceled, power.ActionReadLogs:
 		return id, true
 	case actionPauseConfig, actionResumeConfig, actionExpirePause, store.ActionOrderBMCPassword:
 		return id, true
