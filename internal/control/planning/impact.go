@@ -29,7 +29,7 @@ func ReviewChange(t *store.Tx, change func() error) (Review, error) {
 	return ReviewApply(t, false, change)
 }
 
-// ReviewApply is ReviewChange. If restricted is true, the planner does not get what a read-only caller may
+// ReviewApply is like ReviewChange. If restricted is true, the planner does not get what a read-only caller may
 // not see, so that the review cannot reveal it. Such a review is no basis for committing t.
 func ReviewApply(t *store.Tx, restricted bool, change func() error) (Review, error) {
 	// Read the target blueprint now, and not after calling change. That function may replace the target,

@@ -69,8 +69,11 @@ func (op Operations) AddModule(ctx context.Context, n api.AddModuleRequest) (v a
 		}
 		if n.StoreOnly {
 			current, err := findDesiredModule(t, v.Name)
-			t.ShowChange(api.ObjectModule, v.Name, moduleForDiff(current, t.Caller), moduleForDiff(*v.Document, t.Caller))
-			return err
+			if err != nil {
+				return err
+			}
+			showModuleChange(t, v.Name, current, *v.Document)
+			return nil
 		}
 		if err := checkNotRolledBack(t, v, wasRemoved); err != nil {
 			return err
@@ -315,7 +318,7 @@ func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
 	if current.Equal(v.Document) {
 		return nil
 	}
-	t.ShowChange(api.ObjectModule, v.Name, moduleForDiff(current, t.Caller), moduleForDiff(*v.Document, t.Caller))
+	showModuleChange(t, v.Name, current, *v.Document)
 	if err := generateSecrets(t, v.Document.GenerateSecrets); err != nil {
 		return err
 	}
@@ -434,7 +437,7 @@ func (op Operations) RemoveModule(ctx context.Context, name string, confirm ...s
 		if err != nil {
 			return err
 		}
-		t.ShowChange(api.ObjectModule, name, moduleForDiff(current, t.Caller), nil)
+		showModuleChange(t, name, current, module.Module{})
 		return GuardChange(t, confirm, func() error { return removeModule(t, name) })
 	})
 }

@@ -104,6 +104,11 @@ func diffOf(kind api.ObjectKind, name string, from, to any) []api.ObjectChange {
 	return nil
 }
 
+// showModuleChange adds the change of a module to the diff of a dry run. The zero Module stands for none.
+func showModuleChange(t *store.Tx, name string, from, to module.Module) {
+	t.ShowChange(api.ObjectModule, name, moduleForDiff(from, t.Caller), moduleForDiff(to, t.Caller))
+}
+
 // moduleForDiff returns m as the given caller may see it. It returns nil for the zero Module.
 func moduleForDiff(m module.Module, by api.Caller) any {
 	switch {
@@ -137,7 +142,10 @@ func inputChanges(b *api.Blueprint, r api.Rollout, by api.Caller) (all []api.Obj
 		var fields []api.FieldChange
 		for at := range n.Placements {
 			for _, c := range n.Placements[at].Changes {
-				if f := describeInput(c, by); c.Rollout == r.ID && !slices.Contains(fields, f) {
+				if c.Rollout != r.ID {
+					continue
+				}
+				if f := describeInput(c, by); !slices.Contains(fields, f) {
 					fields = append(fields, f)
 				}
 			}
