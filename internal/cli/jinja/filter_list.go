@@ -136,7 +136,7 @@ func mapList(v any, c *call) any {
 	path, fallback := c.required("attribute"), c.option("default", nil)
 	return listOf(mapped(elements(v), func(element any) any {
 		value := attribute(element, path)
-		if _, isUndefined := value.(undefined); isUndefined && fallback != nil {
+		if isUndefined(value) && fallback != nil {
 			return fallback
 		}
 		return value

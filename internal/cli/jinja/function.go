@@ -65,7 +65,7 @@ func method(v any, name string) any {
 		}
 	}
 	attribute := item(v, name)
-	if _, isUndefined := attribute.(undefined); isUndefined {
+	if isUndefined(attribute) {
 		fail("the method %s of %s is not supported", name, typeName(v))
 	}
 	return attribute

@@ -52,7 +52,7 @@ func fail(format string, args ...any) {
 }
 
 // run calls work with a new renderer, and returns a failure as an *Error.
-func (e Environment) run(at Position, work func(*renderer) any) (result any, err error) {
+func run[T any](e Environment, at Position, work func(*renderer) T) (result T, err error) {
 	r := &renderer{Environment: e, at: at, variables: map[string]any{}}
 	defer func() {
 		recovered := recover()
@@ -66,31 +66,23 @@ func (e Environment) run(at Position, work func(*renderer) any) (result any, err
 		if failure.File == "" {
 			failure.Position = r.at
 		}
-		result, err = nil, failure
+		err = failure
 	}()
 	return work(r), nil
 }
 
 // RenderFile renders the named template. at is the place that names it.
 func (e Environment) RenderFile(at Position, name string) (string, error) {
-	result, err := e.run(at, func(r *renderer) any {
+	return run(e, at, func(r *renderer) string {
 		r.root = name
 		path, source := r.readTemplate(name, "")
 		return r.renderSource(Position{path, 1}, source, fileSyntax)
 	})
-	if err != nil {
-		return "", err
-	}
-	return result.(string), nil
 }
 
 // RenderPlain renders text in which only {{ expressions }} are special.
 func (e Environment) RenderPlain(at Position, text string) (string, error) {
-	result, err := e.run(at, func(r *renderer) any { return r.renderSource(at, text, fieldSyntax) })
-	if err != nil {
-		return "", err
-	}
-	return result.(string), nil
+	return run(e, at, func(r *renderer) string { return r.renderSource(at, text, fieldSyntax) })
 }
 
 // ExpandVariable returns the value of text, which is the definition of a variable and can have statements.
@@ -102,7 +94,7 @@ func (e Environment) ExpandVariable(at Position, text string) (any, error) {
 		return value, err
 	}
 	// Ansible reads a result that looks like Python's True, False, list or map as one.
-	if literal, err := e.run(at, func(r *renderer) any { return r.readLiteral(rendered) }); err == nil {
+	if literal, err := run(e, at, func(r *renderer) any { return r.readLiteral(rendered) }); err == nil {
 		return literal, nil
 	}
 	return rendered, nil
@@ -135,7 +127,7 @@ func (e Environment) expand(at Position, text string, rules syntax) (any, error)
 	if !strings.Contains(text, "{") {
 		return text, nil
 	}
-	return e.run(at, func(r *renderer) any {
+	return run(e, at, func(r *renderer) any {
 		// A folded YAML scalar ends in a line break, which must not turn a list into text.
 		line := strings.TrimSuffix(text, "\n")
 		pieces := r.scan(at, line, rules)
@@ -156,7 +148,7 @@ func (e Environment) expand(at Position, text string, rules syntax) (any, error)
 
 // Evaluate returns the value of an expression that has no braces around it.
 func (e Environment) Evaluate(at Position, expression string) (any, error) {
-	return e.run(at, func(r *renderer) any {
+	return run(e, at, func(r *renderer) any {
 		found, _ := tokenize(expression, "", false)
 		if _, comma, _ := cut(found, ","); comma != nil {
 			fail(`a comma cannot join two expressions; write "and", or a list in brackets`)
@@ -167,8 +159,7 @@ func (e Environment) Evaluate(at Position, expression string) (any, error) {
 
 // IsTrue reports whether a value counts as true in a condition at the given place.
 func IsTrue(at Position, value any) (bool, error) {
-	result, err := Environment{}.run(at, func(*renderer) any { return truth(value) })
-	return result == true, err
+	return run(Environment{}, at, func(*renderer) bool { return truth(value) })
 }
 
 // Text returns text, a number, a boolean or null as a template prints it.

@@ -68,11 +68,6 @@ var tests = map[string]test{
 	"version_compare": compareVersion,
 }
 
-func isUndefined(v any) bool {
-	_, is := v.(undefined)
-	return is
-}
-
 // hasType is false for an undefined variable, because roles write "is string" without "is defined".
 func hasType[T any](v any, _ *call) bool {
 	_, has := v.(T)

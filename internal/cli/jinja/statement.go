@@ -78,9 +78,10 @@ func (r *renderer) renderSource(at Position, source string, rules syntax) string
 // rootCause returns the last part of one of gonja's errors, whose other parts quote the translated template.
 func rootCause(err error) string {
 	parts := strings.Split(err.Error(), ": ")
-	for i, part := range slices.Backward(parts) {
+	for _, part := range slices.Backward(parts) {
 		if strings.Contains(part, "(Line") {
-			return strings.Split(parts[i], " (Line")[0]
+			message, _, _ := strings.Cut(part, " (Line")
+			return message
 		}
 	}
 	return parts[len(parts)-1]

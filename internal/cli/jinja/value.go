@@ -64,6 +64,11 @@ type Omit struct{}
 // The empty one is the result of an "if" without "else", which prints as nothing.
 type undefined string
 
+func isUndefined(v any) bool {
+	_, ok := v.(undefined)
+	return ok
+}
+
 // A late is one of muster's own variables, such as "node.hostname". A template can only print it or join it
 // with other text. That text then contains the variable, and is as opaque.
 type late string
@@ -75,13 +80,14 @@ func failLate(name string) {
 
 // defined returns v, or fails if it is undefined.
 func defined(v any) any {
-	if reason, isUndefined := v.(undefined); isUndefined {
-		if reason == "" {
-			return ""
-		}
+	reason, ok := v.(undefined)
+	if !ok {
+		return v
+	}
+	if reason != "" {
 		fail("%s", reason)
 	}
-	return v
+	return "" // an "if" without "else"
 }
 
 // known returns v, or fails if it is undefined or is not known until later.
