@@ -46,7 +46,7 @@ func (x *expander) expandFields(at place, n *yaml.Node, t reflect.Type) *yaml.No
 		}
 	case n.Kind == yaml.MappingNode:
 		for key, value := range entries(n) {
-			isControl := t == reflect.TypeFor[resource.Resource]() && (key.Value == "when" || key.Value == "loop")
+			isControl := t == resourceType && (key.Value == "when" || key.Value == "loop")
 			if isControl {
 				continue
 			}

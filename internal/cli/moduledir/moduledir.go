@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
-	"reflect"
 	"slices"
 	"strings"
 
@@ -55,7 +54,7 @@ func (d Document) IsBase() bool {
 	// An unknown key may be a misspelling of "module". Expand reports it.
 	for pair := range slices.Chunk(d.Root.Content, 2) {
 		key := pair[0].Value
-		isKnown := key == "vars" || key == "from" || fieldType(reflect.TypeFor[module.Module](), key) != anyType
+		isKnown := key == "vars" || key == "from" || fieldType(moduleType, key) != anyType
 		if key == "module" || !isKnown {
 			return false
 		}
@@ -141,7 +140,7 @@ func Expand(d Document, open Opener) (*Expansion, []api.FieldError) {
 			}
 			x.origins[key.Value] = layer.File
 			at := place{file: layer.File, environment: x.variables.environment(nil)}
-			if expanded := x.expand(at, value, fieldType(reflect.TypeFor[module.Module](), key.Value)); expanded != nil {
+			if expanded := x.expand(at, value, fieldType(moduleType, key.Value)); expanded != nil {
 				x.root.Content = append(x.root.Content, key, expanded)
 			}
 		}

@@ -10,6 +10,8 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/internal/cli/jinja"
 )
 
@@ -114,7 +116,11 @@ func textNode(text string, line int) *yaml.Node {
 	return &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: text, Line: line}
 }
 
-var anyType = reflect.TypeFor[any]()
+var (
+	anyType      = reflect.TypeFor[any]()
+	moduleType   = reflect.TypeFor[module.Module]()
+	resourceType = reflect.TypeFor[resource.Resource]()
+)
 
 // fieldType returns the Go type that the named field of t, or an element of t, is decoded into. It returns
 // anyType if t has no such field, which the module's parser reports later.

@@ -2,7 +2,6 @@ package moduledir
 
 import (
 	"errors"
-	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -19,7 +18,7 @@ func (x *expander) expandResources(at place, list []*yaml.Node) (expanded []*yam
 	for _, n := range list {
 		items, err := loopItems(at, n)
 		if err != nil {
-			if !isProtected(at, n) {
+			if !isFalseWithoutItem(at, n) {
 				x.report(err)
 			}
 			continue
@@ -31,21 +30,21 @@ func (x *expander) expandResources(at place, list []*yaml.Node) (expanded []*yam
 				continue
 			}
 			if holds {
-				expanded = appendElement(expanded, x.expandFields(at, n, reflect.TypeFor[resource.Resource]()))
+				expanded = appendElement(expanded, x.expandFields(at, n, resourceType))
 				continue
 			}
 			// A resource that is left out may use variables that are not defined, so its errors do not count.
 			quiet := *x
-			omitted = append(omitted, refOf(quiet.expandFields(at, n, reflect.TypeFor[resource.Resource]())))
+			omitted = append(omitted, refOf(quiet.expandFields(at, n, resourceType)))
 		}
 	}
 	resolveReferences(expanded, omitted)
 	return expanded
 }
 
-// isProtected reports whether a resource's condition is false without looking at an item, as
+// isFalseWithoutItem reports whether a resource's condition is false without looking at an item, as
 // "when: users is defined" can be. As in Ansible, its loop then need not be valid.
-func isProtected(at place, n *yaml.Node) bool {
+func isFalseWithoutItem(at place, n *yaml.Node) bool {
 	variable := at.environment.Variable
 	at.environment.Variable = func(name string) (any, bool, error) {
 		if name == "item" {
@@ -57,7 +56,7 @@ func isProtected(at place, n *yaml.Node) bool {
 	return err == nil && !holds
 }
 
-// controlField returns a resource's "when" or "loop", or nil.
+// controlField returns a resource's "when" or "loop", or nil. Unlike field, it follows merged keys.
 func controlField(n *yaml.Node, name string) *yaml.Node {
 	for key, value := range entries(n) {
 		if key.Value == name {
@@ -110,19 +109,16 @@ func conditionHolds(at place, n *yaml.Node) (bool, error) {
 		if err != nil {
 			return false, err
 		}
-		// The text "false" would count as true, and so would a comparison that is only partly in braces.
-		if text, isText := value.(string); isText && text != "" {
-			if _, err := jinja.IsTrue(positionOf(at.file, condition), text); err != nil {
-				return false, err
-			}
-			return false, errorAt(at.file, condition, "the condition gives the text %.40q; add | bool, or compare it, as in NAME != ''", text)
-		}
 		if condition.Kind == yaml.MappingNode || condition.Tag == "!!null" {
 			return false, errorAt(at.file, condition, "a condition must be an expression; if it contains a colon or a #, put it in quotes")
 		}
 		holds, err := jinja.IsTrue(positionOf(at.file, condition), value)
 		if err != nil {
 			return false, err
+		}
+		// The text "false" would count as true, and so would a comparison that is only partly in braces.
+		if text, isText := value.(string); isText && text != "" {
+			return false, errorAt(at.file, condition, "the condition gives the text %.40q; add | bool, or compare it, as in NAME != ''", text)
 		}
 		if !holds {
 			return false, nil

@@ -135,8 +135,8 @@ func evaluate(e jinja.Environment, file string, n *yaml.Node) (any, error) {
 }
 
 var (
-	yes         = regexp.MustCompile(`^(yes|Yes|YES|on|On|ON)$`)
-	no          = regexp.MustCompile(`^(no|No|NO|off|Off|OFF)$`)
+	yamlTrue    = regexp.MustCompile(`^(yes|Yes|YES|on|On|ON)$`)
+	yamlFalse   = regexp.MustCompile(`^(no|No|NO|off|Off|OFF)$`)
 	leadingZero = regexp.MustCompile(`^0o?\d+$`)
 	decimal     = regexp.MustCompile(`^[-+]?[\d_]*\.[\d_]*([eE][-+]\d+)?$`)
 )
@@ -145,9 +145,9 @@ var (
 func scalar(file string, n *yaml.Node) (any, error) {
 	isPlain := n.Style == 0
 	switch {
-	case isPlain && yes.MatchString(n.Value):
+	case isPlain && yamlTrue.MatchString(n.Value):
 		return true, nil
-	case isPlain && no.MatchString(n.Value):
+	case isPlain && yamlFalse.MatchString(n.Value):
 		return false, nil
 	case isPlain && leadingZero.MatchString(n.Value):
 		return nil, errorAt(file, n, "YAML reads %s as an octal number; put it in quotes", n.Value)
