@@ -239,8 +239,8 @@ func applyManifests(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, set *mani
 func confirmApply(a *cmdutil.App, c *cobra.Command, change cmdutil.Change, dryRun api.ApplyResult) ([]string, error) {
 	removes := slices.ContainsFunc(dryRun.Changes, func(o api.ObjectChange) bool { return o.Change == api.ObjectRemoved })
 	removesOwn := slices.ContainsFunc(dryRun.Declared, func(n api.DeclaredNode) bool { return len(n.Removed) > 0 })
-	isUnpaced := len(nodesWithNewResources(dryRun.Changes)) > 1
-	mustAsk := removes || removesOwn || isUnpaced
+	changesSeveralNodes := len(nodesWithNewResources(dryRun.Changes)) > 1
+	mustAsk := removes || removesOwn || changesSeveralNodes
 	if !mustAsk && len(change.Gated) == 0 {
 		return nil, a.ConfirmChange(c, change)
 	}

@@ -196,8 +196,9 @@ func (a *App) ReadModule(file string) (m module.Module, d Document, err error) {
 	if err != nil {
 		return m, d, err
 	}
-	if root := parseMapping(d.Text); root != nil && (moduledir.Document{File: d.Name, Root: root}).UsesVariables() {
-		m, err = a.expandModule(&d, moduledir.Document{File: d.Name, Root: root})
+	definition := moduledir.Document{File: d.Name, Root: parseMapping(d.Text)}
+	if definition.Root != nil && definition.UsesVariables() {
+		m, err = a.expandModule(&d, definition)
 		return m, d, err
 	}
 	text, err := unwrapModuleVersion(&d)

@@ -19,7 +19,6 @@ import (
 func machinePatch(a *cmdutil.App) *cobra.Command {
 	var selector string
 	var deadline cmdutil.DurationFlag
-	var order []string
 	var req api.PatchRequest
 	c := &cobra.Command{
 		Use:   "patch [MACHINE...]",
@@ -68,13 +67,13 @@ To patch in every maintenance window, see "muster maintenance set".`,
 				return err
 			}
 			ids, subject := describeNodes(nodes)
-			req.NodeIDs, req.Order, req.DeadlineSeconds = ids, order, int(deadline)
+			req.NodeIDs, req.DeadlineSeconds = ids, int(deadline)
 			return startPatch(a, c, f, subject, req)
 		}),
 	}
 	f := c.Flags()
 	cmdutil.SelectorVar(c, &selector, "instead of MACHINE: select")
-	f.StringArrayVar(&order, "order", nil, orderUsage)
+	f.StringArrayVar(&req.Order, "order", nil, orderUsage)
 	f.BoolVar(&req.All, "all-updates", false, "install all updates, not only security updates")
 	f.StringSliceVar(&req.Packages, "package", nil, "update only this package or source package (repeatable)")
 	f.BoolVar(&req.NoReboot, "no-reboot", false, "do not reboot; services may keep running the old code")
