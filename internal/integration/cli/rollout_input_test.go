@@ -44,7 +44,7 @@ func TestBadValueIsRolledBackUntilItIsChanged(t *testing.T) {
 	}
 	f.Expect(cmdutil.ExitFailed, "", set("bad"), "value mode was rolled back")
 	f.Eventually("rollout ls app", `back to the earlier value mode +completed`)
-	f.Succeed("status", "the change of value mode was rolled back: app-\\w+ on web1")
+	f.Succeed("status", "the change of value mode was rolled back: app on web1")
 	f.Expect(cmdutil.ExitFailed, "", set("bad"), "value mode was rolled back")
 	f.Expect(cmdutil.ExitFailed, "", "rollout resume app"+clitest.Wait, "value mode was rolled back")
 
