@@ -32,7 +32,7 @@ func TestReplaceAnsibleRolesHowTo(t *testing.T) {
 	f := clitest.StartNodes(t, 1)
 	typeGuide(t, f, "how-to/replace-ansible-roles.md")
 	f.Succeed("machine config show web1 --all", "file:/etc/nginx/conf.d/shop.conf", "service:nginx")
-	f.Succeed("apply -f fleet", "no changes")
+	f.Succeed("apply -f "+filepath.Join(f.Dir, "fleet"), "no changes")
 }
 
 func TestJinjaInAPlainTemplateDrawsAWarning(t *testing.T) {
