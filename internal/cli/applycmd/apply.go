@@ -276,22 +276,27 @@ func nodesWithNewResources(changes []api.ObjectChange) (names []string) {
 // applyIsRolledOut returns the condition for --wait: every applied module is rolled out, and every
 // pruned module is removed. The labels, values and resources of the given nodes are rolled out too.
 func applyIsRolledOut(a *cmdutil.App, f cmdutil.Fleet, result api.ApplyResult, nodes []api.NodeConfiguration) cmdutil.Condition {
-	conditions := []cmdutil.Condition{rolloutcmd.WaitForModules(a, f, result.Versions)}
-	if labels := appliedLabels(nodes, result); len(labels) > 0 {
-		conditions = append(conditions, rolloutcmd.WaitForInputs(a, f, labels))
-	}
 	var declaredIDs []string
+	var ownConditions []cmdutil.Condition
 	for _, n := range result.Declared {
 		if n.Generation == 0 {
 			continue // the node has no declaration of its own
 		}
 		node := api.Node{ID: n.ID, Hostname: n.Name}
-		conditions = append(conditions, configcmd.OwnDeclarationIsApplied(a, f, node, n.Generation))
+		ownConditions = append(ownConditions, configcmd.OwnDeclarationIsApplied(a, f, node, n.Generation))
 		declaredIDs = append(declaredIDs, n.ID)
 	}
+
+	// The values come first, because a placement that failed with an old value fails until it has the new one.
+	var conditions []cmdutil.Condition
 	if len(declaredIDs) > 0 {
 		conditions = append(conditions, rolloutcmd.WaitForInputs(a, f, []string{module.ValuePrefix}, declaredIDs...))
 	}
+	conditions = append(conditions, rolloutcmd.WaitForModules(a, f, result.Versions))
+	if labels := appliedLabels(nodes, result); len(labels) > 0 {
+		conditions = append(conditions, rolloutcmd.WaitForInputs(a, f, labels))
+	}
+	conditions = append(conditions, ownConditions...)
 	for _, change := range result.Changes {
 		if change.Kind == api.ObjectModule && change.Change == api.ObjectRemoved {
 			conditions = append(conditions, modulecmd.ModuleIsRemoved(f, change.Name))

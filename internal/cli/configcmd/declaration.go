@@ -140,10 +140,12 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 			for _, warning := range updated.Warnings {
 				a.Warn(a.Stderr, "%s", display.Clean(warning))
 			}
-			conditions := []cmdutil.Condition{OwnDeclarationIsApplied(a, f, n, updated.Generation)}
+			// The values come first, because a placement that failed with an old value fails until it has the new one.
+			var conditions []cmdutil.Condition
 			if len(was.Declaration.Values)+len(d.Values) > 0 {
 				conditions = append(conditions, rolloutcmd.WaitForInputs(a, f, []string{module.ValuePrefix}, n.ID))
 			}
+			conditions = append(conditions, OwnDeclarationIsApplied(a, f, n, updated.Generation))
 			return a.PrintResultAndWait(c.Context(), updated, cmdutil.WaitForAll(conditions), func(w io.Writer) {
 				defer WarnHeld(a, n) // a node whose registration is pending or disabled receives no changes
 				if len(changes) == 0 && cmdutil.OrZero(updated.Own).Generation == was.Generation {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"math"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -73,7 +74,14 @@ func isUndefined(v any) bool {
 // with other text. That text then contains the variable, and is as opaque.
 type late string
 
+// memberList matches the end of a late variable that lists placements, such as peers.addresses.
+var memberList = regexp.MustCompile(`\.(addresses|endpoints|hosts|names|placements)$`)
+
 func failLate(name string) {
+	if memberList.MatchString(name) {
+		fail("%s is filled in later, as one text, so it cannot be looped over, tested or filtered here; "+
+			"print it as it is, or list the members in the module's vars", name)
+	}
 	fail("%s is filled in later, for each node, so it cannot be tested or filtered here; "+
 		`use one of the module's vars instead, and add the module once for each group of nodes, with "from", "vars" and "where"`, name)
 }

@@ -25,24 +25,19 @@ type place struct {
 	environment jinja.Environment
 }
 
-// expand returns a copy of n, which is decoded into type t, with its expressions replaced by their values.
-// It returns nil if the field is to be left out, or has an error.
+// expand returns a copy of n, which is decoded into type t, with its expressions replaced by their values. Late
+// variables keep the form that package jinja gives them. It returns nil if the field is left out, or has an error.
 func (x *expander) expand(at place, n *yaml.Node, t reflect.Type) *yaml.Node {
-	expanded := x.expandFields(at, n, t)
-	visitText(expanded, func(text *yaml.Node) { text.Value = withTags(text.Value, nil) })
-	return expanded
-}
-
-// expandFields is like expand, but leaves the late variables in the form that package jinja gives them.
-func (x *expander) expandFields(at place, n *yaml.Node, t reflect.Type) *yaml.Node {
 	n = resolveAlias(n)
 	expanded := &yaml.Node{Kind: n.Kind, Line: n.Line}
 	switch {
 	case n.Kind == yaml.SequenceNode && t == reflect.TypeFor[[]resource.Resource]():
-		expanded.Content = x.expandResources(at, n.Content)
+		resources, omitted := x.expandResources(at, n.Content)
+		resolveReferences(resources, omitted)
+		expanded.Content = resources
 	case n.Kind == yaml.SequenceNode:
 		for _, element := range n.Content {
-			expanded.Content = appendElement(expanded.Content, x.expandFields(at, element, fieldType(t, "")))
+			expanded.Content = appendElement(expanded.Content, x.expand(at, element, fieldType(t, "")))
 		}
 	case n.Kind == yaml.MappingNode:
 		for key, value := range entries(n) {
@@ -53,7 +48,7 @@ func (x *expander) expandFields(at place, n *yaml.Node, t reflect.Type) *yaml.No
 			if key.Value != "template" && strings.Contains(value.Value, "{%") {
 				x.warn(at.file, value, "%s contains {%%, which is kept as text; statements work in vars and in .j2 files", key.Value)
 			}
-			if entry := x.expandFields(at, value, fieldType(t, key.Value)); entry != nil {
+			if entry := x.expand(at, value, fieldType(t, key.Value)); entry != nil {
 				expanded.Content = append(expanded.Content, key, entry)
 			}
 		}

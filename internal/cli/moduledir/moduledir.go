@@ -3,6 +3,7 @@
 package moduledir
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -96,17 +97,15 @@ type Expansion struct {
 
 	root    *yaml.Node
 	file    string
-	origins map[string]string // the file of each top-level field
+	origins map[string]string // the file of each top-level field, and of each resource, as in "resources[2]"
 }
 
 // Locate rewrites errors in the fields of e.Module as "FILE:LINE: FIELD".
 func (e *Expansion) Locate(errs ...resource.FieldError) (located []api.FieldError) {
 	for _, err := range resource.LocateInNode(e.root, errs) {
-		topField := err.Field[:strings.IndexAny(err.Field+".", ".[")]
-		file, found := e.origins[topField]
-		if !found {
-			file = e.file
-		}
+		element, _, _ := strings.Cut(err.Field, ".")
+		topField, _, _ := strings.Cut(element, "[")
+		file := cmp.Or(e.origins[element], e.origins[topField], e.file)
 		located = append(located, api.ErrorsInFile(file, []resource.FieldError{err})...)
 	}
 	return located
@@ -139,6 +138,10 @@ func Expand(d Document, open Opener) (*Expansion, []api.FieldError) {
 				continue
 			}
 			x.origins[key.Value] = layer.File
+			if key.Value == "resources" {
+				x.root.Content = append(x.root.Content, key, x.joinResources(value.Line))
+				continue
+			}
 			at := place{file: layer.File, environment: x.variables.environment(nil)}
 			if expanded := x.expand(at, value, fieldType(moduleType, key.Value)); expanded != nil {
 				x.root.Content = append(x.root.Content, key, expanded)
@@ -152,6 +155,7 @@ func Expand(d Document, open Opener) (*Expansion, []api.FieldError) {
 		return &x.Expansion, x.errs
 	}
 
+	visitText(x.root, func(text *yaml.Node) { text.Value = withTags(text.Value, nil) })
 	text, err := resource.NodeToJSON(x.root)
 	if err != nil {
 		return &x.Expansion, x.Locate(resource.ReadError(err))

@@ -148,7 +148,9 @@ resources:
 		name: "a base supplies defaults, and its templates can be replaced",
 		definition: `
 from: ../base
-vars: {port: 81, optional: set}`,
+vars: {port: 81, optional: set}
+resources:
+- file: {path: /c, content: added}`,
 		others: files{
 			"base/module.yaml": `
 place: {replicas: 3}
@@ -163,7 +165,8 @@ resources:
 		want: `
 resources:
 - file: {path: /a, template: "*:81 set"}
-- file: {path: /b, template: replaced}`,
+- file: {path: /b, template: replaced}
+- file: {path: /c, content: added}`,
 	}} {
 		t.Run(test.name, func(t *testing.T) {
 			all := files{"web/module.yaml": header + test.definition}
@@ -201,6 +204,8 @@ func TestErrorsNameFileAndLine(t *testing.T) {
 		{"unknown variable in a variable", "from: base\nvars:\n  path: '{{ other }}'", `web.yaml:5: unknown variable "other"`},
 		{"misspelled variable", "from: base\nvars: {paht: /b}", `web.yaml:4: the module has no variable "paht"; it has: name, path`},
 		{"invalid field of the base", "from: base\nvars: {path: relative}", "base/module.yaml:3: resources[0].file.path: "},
+		{"invalid added resource", "from: base\nresources:\n- file: {path: b}", "web.yaml:5: resources[1].file.path: "},
+		{"loop over members", "vars: {}\nconfirm: '{{ peers.names | length }}'", "list the members in the module's vars"},
 		{"invalid field of the document", "from: base\nconfirm: soon", "web.yaml:4: confirm: "},
 		{"include outside", "from: base\nvars: {name: outside}", "base/outside.j2:1: cannot read \"../secret\": the path must be below"},
 		{"absolute include", "from: base\nvars: {name: absolute}", "the path must be below"},

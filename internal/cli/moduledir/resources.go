@@ -2,6 +2,7 @@ package moduledir
 
 import (
 	"errors"
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
@@ -12,9 +13,33 @@ import (
 	"muster.internal/internal/cli/jinja"
 )
 
-// expandResources expands a list of resources, with their conditions and loops.
-func (x *expander) expandResources(at place, list []*yaml.Node) (expanded []*yaml.Node) {
+// joinResources returns the expanded resources of all layers, starting with those of the innermost base.
+func (x *expander) joinResources(line int) *yaml.Node {
+	joined := &yaml.Node{Kind: yaml.SequenceNode, Line: line}
 	var omitted []resource.Ref
+	for _, layer := range slices.Backward(x.layers) {
+		list := field(layer.Root, "resources")
+		if list == nil {
+			continue
+		}
+		if list.Kind != yaml.SequenceNode {
+			x.report(errorAt(layer.File, list, "resources must be a list"))
+			continue
+		}
+		expanded, left := x.expandResources(place{layer.File, x.variables.environment(nil)}, list.Content)
+		for _, n := range expanded {
+			x.origins[fmt.Sprintf("resources[%d]", len(joined.Content))] = layer.File
+			joined.Content = append(joined.Content, n)
+		}
+		omitted = append(omitted, left...)
+	}
+	resolveReferences(joined.Content, omitted)
+	return joined
+}
+
+// expandResources expands a list of resources, with their conditions and loops. It also returns the
+// references to those whose condition is false.
+func (x *expander) expandResources(at place, list []*yaml.Node) (expanded []*yaml.Node, omitted []resource.Ref) {
 	for _, n := range list {
 		items, err := loopItems(at, n)
 		if err != nil {
@@ -30,16 +55,15 @@ func (x *expander) expandResources(at place, list []*yaml.Node) (expanded []*yam
 				continue
 			}
 			if holds {
-				expanded = appendElement(expanded, x.expandFields(at, n, resourceType))
+				expanded = appendElement(expanded, x.expand(at, n, resourceType))
 				continue
 			}
 			// A resource that is left out may use variables that are not defined, so its errors do not count.
 			quiet := *x
-			omitted = append(omitted, refOf(quiet.expandFields(at, n, resourceType)))
+			omitted = append(omitted, refOf(quiet.expand(at, n, resourceType)))
 		}
 	}
-	resolveReferences(expanded, omitted)
-	return expanded
+	return expanded, omitted
 }
 
 // isFalseWithoutItem reports whether a resource's condition is false without looking at an item, as

@@ -100,6 +100,8 @@ func rolloutBlocker(o api.Rollout, e api.Event) string {
 		return "The rollout takes access away."
 	case e == lifecycle.UndoRollout && o.Module != "" && !o.CanBeUndone():
 		return "There is no earlier version to return to."
+	case o.Patch != nil && o.State.Ended() && !o.ChangedImages():
+		return "Updates are never uninstalled."
 	}
 	return ""
 }

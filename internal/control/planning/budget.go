@@ -84,7 +84,7 @@ func (s *Service) ChangeBudget(t *store.Tx, c api.BudgetChange) (b api.Budget, p
 			return b, nil, api.Invalid("windows", "%.70q is not a time zone; use an IANA name, such as Europe/Berlin or UTC", w.TimeZone)
 		}
 	}
-	t.ShowChange(store.DiffBudget, "", budgetForDiff(prev), budgetForDiff(b))
+	t.ShowChange(api.ObjectBudget, "", budgetForDiff(prev), budgetForDiff(b))
 	if b.PatchSelector != prev.PatchSelector || !slices.Equal(b.PatchOrder, prev.PatchOrder) {
 		if err := checkPatchOrder(t, b); err != nil {
 			return b, nil, err

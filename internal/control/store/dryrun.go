@@ -11,7 +11,6 @@ import (
 
 // The kinds of object that appear in a diff, but not in an api.Configuration.
 const (
-	DiffBudget      api.ObjectKind = "budget"
 	DiffDeclaration api.ObjectKind = "declaration"
 	DiffDisk        api.ObjectKind = "disk"
 	DiffMachine     api.ObjectKind = "machine"

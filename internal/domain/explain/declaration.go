@@ -64,6 +64,10 @@ func topLevelFields(d resource.Declaration) map[string]string {
 	if d.Confirm != "" {
 		m["confirm"] = d.Confirm
 	}
+	if len(d.Checks) > 0 {
+		text, _ := json.Marshal(d.Checks) // a check holds only strings and numbers
+		m["checks"] = string(text)
+	}
 	for name, v := range d.Values {
 		m["values."+name] = v
 	}
