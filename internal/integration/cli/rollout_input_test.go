@@ -143,3 +143,20 @@ resources:
 	f.Succeed("module placements db", `web2 +healthy`)
 	f.Expect(cmdutil.ExitFailed, "", "machine label web3 role=db tier=bad"+clitest.Wait, `db on web3 .* failed: .*bad argument`)
 }
+
+func TestRepairOfAValueThatFailsAResourceSucceeds(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	f.Succeed("module add " + f.WriteFile("cache.yaml", `
+module: cache
+place: {each_node: true}
+values: {memory: "64"}
+rollout: {deadline: 5s, auto_rollback: false}
+resources:
+- container: {name: cache, image: "cache:1", environment: {MEMORY_MIB: "{{ values.memory }}"}}
+`) + clitest.Wait)
+	tooMuch := f.WriteFile("too-much.yaml", `values: {memory: "99999999"}`)
+	f.Expect(cmdutil.ExitFailed, "", "machine config set web1 "+tooMuch+clitest.Wait, "cannot allocate")
+
+	f.Succeed("machine config set web1 "+f.WriteFile("none.yaml", "values: {}")+" --yes"+clitest.Wait, "done")
+}
