@@ -64,7 +64,7 @@ func (p *plan) adviseNodes(m *module.Module, placed, missing int, whyNot func(no
 	var unfit []int
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.input == nil || n.hasLeftFleet() || p.unmetRequirement(n, m) == labelsMissing {
+		if n.input == nil || n.hasLeftFleet() || !n.input.matches(m.Place.Where) {
 			continue
 		}
 		if reason := whyNot(i); reason != nil && reason != hostsReplica {

@@ -17,6 +17,7 @@ func TestFindWhoChangedSomethingHowTo(t *testing.T) {
 		f.Shell(script)
 	}
 	for _, step := range clitest.ConsoleSteps(page) {
+		step.Varying = []string{`boot id: [^;]+`}
 		f.Type(step)
 	}
 	f.Succeed("machine history web1 --all", "drain started by admin: kernel update", "reboot started by admin: kernel update")

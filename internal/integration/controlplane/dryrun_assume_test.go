@@ -17,7 +17,8 @@ var assumeNothing = map[string]string{
 		RetireCA BreakClaim AcceptDifferences AcknowledgeConditions
 		AcknowledgeForeign ReplaceDisk CancelErasure RevokeEnrollmentToken RemoveProvider RemoveImage RemoveFirmwareMinimum RevokeKey
 		TransitionMachine RemoveSharedIdentity RemoveExpected RemoveOperator RemovePackages ConfirmBMC RemoveBMC RotateBMCPassword SetQuorumPolicy RotateQuorum
-		AbortQuorumEpoch ResumeFromRecovery AcceptRollback ConfirmClock RemoveSecret RemoveWebhook FenceNode`,
+		AbortQuorumEpoch ResumeFromRecovery AcceptRollback ConfirmClock RemoveSecret RemoveWebhook FenceNode
+		SetBootPolicy ReleaseClaim SetFirmwareMinimum RotateMasterKey`,
 	"the machine has no node":                     "ApproveSetup EraseMachine",
 	"the replica moves only once it is replaced":  "SetKeyHolder",
 	"it is refused until its impact is confirmed": "SetTarget ImportMachines",

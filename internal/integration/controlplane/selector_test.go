@@ -44,6 +44,10 @@ func TestEveryListHasTheSameSelectors(t *testing.T) {
 		}
 		all := count("")
 		for _, key := range properties {
+			// In a list of disks, this key would seem to mean the disk's own firmware.
+			if key == "firmware" && slices.Contains([]string{"Disks", "UnadoptedDisks", "BootRecords"}, name) {
+				continue
+			}
 			if with, without := count(key), count("!"+key); with+without != all {
 				t.Errorf("%s: %d have the key %s and %d lack it, of %d", name, with, key, without, all)
 			}
