@@ -168,6 +168,7 @@ func (g guideRun) testException() {
 // The settings must return without the agent's help, so it stays stopped until they are checked.
 func (g guideRun) testReboot() {
 	g.n1.script("mv " + stateDir + "/credential /root/credential; systemctl stop muster-host")
+	g.n1.awaitScript("mkdir -p /var/log/journal; journalctl --flush; echo last words | systemd-cat; journalctl | grep 'last words'")
 	g.n1.powerOff()
 	g.n1.powerOn()
 	for _, s := range commonSettings {
@@ -175,6 +176,10 @@ func (g guideRun) testReboot() {
 	}
 	g.n1.script("mv /root/credential " + stateDir + "/credential; systemctl start muster-host")
 	g.n1.wantSettled()
+
+	// muster did not ask for this reboot, so it is one that an operator has to explain.
+	g.shell("muster machine logs n1 --previous --tail 1000 | grep 'last words'")
+	g.shell("muster machine history n1 | grep 'rebooted without a request'")
 }
 
 func (g guideRun) testTimerFires() {
