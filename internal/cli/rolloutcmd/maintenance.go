@@ -32,7 +32,29 @@ func maintenanceShow(a *cmdutil.App) *cobra.Command {
 		SuggestFor: []string{"ls", "list", "status"},
 		Short:      "Show the maintenance windows and the recurring patch",
 		Example:    `  muster maintenance show`,
-		RunE:       cmdutil.CallAndShow(a, cmdutil.Fleet.Budget, printMaintenance),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			return cmdutil.Show(a, func(a *cmdutil.App, w io.Writer, s api.BudgetStatus) {
+				printMaintenance(a, w, s)
+				if len(s.PatchOrder) > 0 && s.MissedPatch == nil {
+					warnOfBlockedPatch(c.Context(), a, w, f)
+				}
+			})(f.Budget(c.Context()))
+		}),
+	}
+}
+
+// warnOfBlockedPatch repeats what the fleet's status says about the recurring patch, such as that a group of its
+// order has lost its last node.
+func warnOfBlockedPatch(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdutil.Fleet) {
+	status, err := f.FleetStatus(ctx, api.StatusFilter{All: true})
+	if err != nil {
+		a.Warn(w, "cannot check whether each group of the order has a node: %v", err)
+		return
+	}
+	for _, item := range status.Attention {
+		if item.Kind == api.AttentionPatchMissed {
+			a.Warn(w, "%s", item.Message)
+		}
 	}
 }
 

@@ -40,6 +40,10 @@ func (s *Service) addNodes(from db.Querier, all map[objectKey]object) error {
 
 // applyOwnDeclarations sets the values and resources that the request gives for nodes.
 func (a *application) applyOwnDeclarations() error {
+	var restriction *delivery.Restriction
+	if a.restricted {
+		restriction = &delivery.Restriction{Warn: a.warnUncertain}
+	}
 	for i, want := range a.request.Nodes {
 		path := fmt.Sprintf("nodes[%d]", i)
 		needsResources := want.Confirm != "" || want.Checks != nil
@@ -50,7 +54,7 @@ func (a *application) applyOwnDeclarations() error {
 		if a.nodes[i] == nil || !want.Declares() {
 			continue
 		}
-		if err := a.invalid.Collect(path, a.delivery.ApplyOwn(a.t, *a.nodes[i], want, a.restricted)); err != nil {
+		if err := a.invalid.Collect(path, a.delivery.ApplyOwn(a.t, *a.nodes[i], want, restriction)); err != nil {
 			return err
 		}
 	}

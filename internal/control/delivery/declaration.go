@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
@@ -87,7 +88,7 @@ func (s *Service) SaveOwnDeclaration(
 		if err := checkBaseGeneration(t, m.Node, prev, d.Generation); err != nil {
 			return err
 		}
-		if err := checkOwn(t, m, prev, d); err != nil {
+		if err := checkOwn(t, m, prev, d, nil); err != nil {
 			return err
 		}
 		// Let a dry run preview what new values do to the placements. An unreadable declaration counts as empty.
@@ -124,8 +125,8 @@ func loadDeclarable(t *store.Tx, nodeID string) (*store.Machine, error) {
 }
 
 // checkOwn returns a problem if d cannot replace prev as the resources that are declared directly on
-// m's node, rather than by modules.
-func checkOwn(t *store.Tx, m *store.Machine, prev store.OwnDeclarationRow, d resource.Declaration) error {
+// m's node, rather than by modules. restriction is nil unless the caller is read-only.
+func checkOwn(t *store.Tx, m *store.Machine, prev store.OwnDeclarationRow, d resource.Declaration, restriction *Restriction) error {
 	if data := blueprint.Own(d.Resources).Data(); len(data) > 0 && m.Node.Policy == api.PolicyGracefulRemove {
 		return api.Problemf(api.CodeConflict, "cannot declare node %s: it is being removed, and the declaration keeps data in %s; "+
 			"cancel the removal first (muster machine uncordon %s)", m.Node.Title(), api.JoinList(data), m.Node.Ref())
@@ -133,7 +134,7 @@ func checkOwn(t *store.Tx, m *store.Machine, prev store.OwnDeclarationRow, d res
 	if err := store.CheckSecretsExist(t, d.Secrets()); err != nil {
 		return err
 	}
-	if err := checkNoConflict(t, m.Node, d); err != nil {
+	if err := checkNoConflict(t, m.Node, d, restriction); err != nil {
 		return err
 	}
 	if err := checkOwnDisks(t, m.Node, prev, d); err != nil {
@@ -176,7 +177,7 @@ func retryOwnDeclaration(t *store.Tx, m *store.Machine) error {
 	if err != nil {
 		return err
 	}
-	err = checkOwn(t, m, own, d)
+	err = checkOwn(t, m, own, d, nil)
 	if p, isProblem := errors.AsType[*api.Problem](err); isProblem {
 		return api.Problemf(p.Code, "the reverted declaration cannot be tried again, so replace it (muster machine config set %s FILE): %s",
 			m.Node.Ref(), p.Detail)
@@ -205,8 +206,9 @@ func checkBaseGeneration(t *store.Tx, n api.Node, storedDecl store.OwnDeclaratio
 }
 
 // checkNoConflict returns a conflict if a resource or value of d, which an operator declares directly on
-// node n, clashes with one of the node's placements in the target blueprint.
-func checkNoConflict(t *store.Tx, n api.Node, d resource.Declaration) error {
+// node n, clashes with one of the node's placements in the target blueprint. With a restriction, it compares
+// d with placeholders for the hidden values, and only warns of a clash that those may have caused.
+func checkNoConflict(t *store.Tx, n api.Node, d resource.Declaration, restriction *Restriction) error {
 	_, b, err := t.Store.FindTargetBlueprint(t)
 	if err != nil {
 		return err
@@ -214,17 +216,28 @@ func checkNoConflict(t *store.Tx, n api.Node, d resource.Declaration) error {
 	if b == nil || len(d.Resources)+len(d.Values) == 0 {
 		return nil
 	}
+	if restriction != nil {
+		b = planning.BlueprintWithoutSecrets(*b)
+	}
 	renderer := blueprint.NewRenderer(b)
 	planned := renderer.Node(n.ID)
 	if planned == nil {
 		return nil
 	}
 	if err := renderer.CheckOwnValues(planned, d.Values); err != nil {
-		return api.Problemf(api.CodeConflict, "cannot declare node %s: %v", n.Title(), err)
+		if restriction == nil {
+			return api.Problemf(api.CodeConflict, "cannot declare node %s: %v", n.Title(), err)
+		}
+		restriction.Warn("node "+n.Title(), err.Error())
 	}
 	if c := renderer.OwnConflict(n.ID, d.Resources, planned.Placements); c != nil {
-		return api.Problemf(api.CodeConflict, "cannot declare node %s: %v; remove the resource from the declaration, "+
-			"or use {{ values.NAME }} in the module and declare the node's value under values", n.Title(), c)
+		hasValues := func(m module.Module) bool { return m.Name == c.Module && len(m.Values) > 0 }
+		if restriction == nil || !slices.ContainsFunc(b.Modules, hasValues) {
+			return api.Problemf(api.CodeConflict, "cannot declare node %s: %v; remove the resource from the declaration, "+
+				"or use {{ values.NAME }} in the module and declare the node's value under values; "+
+				"to move it out of the module, apply twice: first the module without it, and after that rollout the node", n.Title(), c)
+		}
+		restriction.Warn("node "+n.Title(), c.Error())
 	}
 	return checkNotTaken(t, n, b, d.Resources)
 }

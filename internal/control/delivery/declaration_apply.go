@@ -15,12 +15,19 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
+// A Restriction marks the preview of a read-only caller, whose outcome must not depend on hidden fields.
+type Restriction struct {
+	// Warn receives a reason to refuse the subject, such as "node web1", that may not hold with the hidden fields.
+	Warn func(subject, reason string)
+}
+
 // ApplyOwn gives node n the values and resources in want, with the checks of Declare. It keeps the parts that want
 // omits. The caller must check the effect on placements with planning.ReviewChange.
 //
-// If restricted is true, t must be rolled back. The outcome then does not depend on the text of any stored field
+// If restriction is not nil, t must be rolled back. The outcome then does not depend on the text of any stored field
 // that a read-only caller may not see, and a declaration that differs only in such fields counts as unchanged.
-func (s *Service) ApplyOwn(t *store.Tx, n api.Node, want api.NodeConfiguration, restricted bool) error {
+func (s *Service) ApplyOwn(t *store.Tx, n api.Node, want api.NodeConfiguration, restriction *Restriction) error {
+	restricted := restriction != nil
 	prev, err := store.FindOwnDeclaration(t, n.ID)
 	if err != nil {
 		return err
@@ -68,7 +75,7 @@ func (s *Service) ApplyOwn(t *store.Tx, n api.Node, want api.NodeConfiguration, 
 	if err != nil {
 		return err
 	}
-	if err := checkOwn(t, m, prev, d); err != nil {
+	if err := checkOwn(t, m, prev, d, restriction); err != nil {
 		return err
 	}
 	return t.PutOwnDeclaration(prev, d)

@@ -64,7 +64,7 @@ func undoOwnChange(t *store.Tx, m *store.Machine, own store.OwnDeclarationRow) e
 		return api.Problemf(api.CodeConflict, "cannot undo the change of node %s: that would drop a resource with data, or restore nothing "+
 			"but revoked access; declare what it should have with muster machine config set %s FILE", m.Node.Title(), m.Node.Ref())
 	}
-	if err := checkOwn(t, m, own, d); err != nil {
+	if err := checkOwn(t, m, own, d, nil); err != nil {
 		return err
 	}
 	t.ShowChange(store.DiffDeclaration, m.Node.Name(), store.DeclarationForDiff(newest, t.Caller), store.DeclarationForDiff(d, t.Caller))

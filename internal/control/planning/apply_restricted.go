@@ -66,12 +66,16 @@ func withoutSecrets(in planner.Input) planner.Input {
 		n.OwnChange = nil // whether there is one depends on a comparison of hidden fields
 	}
 	if in.Parent != nil {
-		parent := *in.Parent
-		parent.Modules = modulesWithoutSecrets(parent.Modules)
-		parent.Nodes = hideNodeValues(parent.Nodes, resource.StandIn)
-		in.Parent = &parent
+		in.Parent = BlueprintWithoutSecrets(*in.Parent)
 	}
 	return in
+}
+
+// BlueprintWithoutSecrets returns a copy of b that has placeholders for what a read-only caller may not see.
+func BlueprintWithoutSecrets(b api.Blueprint) *api.Blueprint {
+	b.Modules = modulesWithoutSecrets(b.Modules)
+	b.Nodes = hideNodeValues(b.Nodes, resource.StandIn)
+	return &b
 }
 
 func modulesWithoutSecrets(modules []module.Module) []module.Module {

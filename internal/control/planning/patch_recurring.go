@@ -183,13 +183,13 @@ func (p patchSchedule) recordObstacle(t *store.Tx, obstacle string) error {
 
 // selectNodes returns the sorted IDs of the nodes that match the patch selector and can be drained and
 // rebooted. That leaves out, for example, nodes that are being removed.
-func (p patchSchedule) selectNodes(t *store.Tx) ([]string, error) {
-	selected, err := store.MatchNodes(t, p.PatchSelector)
+func (p patchSchedule) selectNodes(from batchQuerier) ([]string, error) {
+	selected, err := store.MatchNodes(from, p.PatchSelector)
 	if err != nil {
 		return nil, err
 	}
 	maps.DeleteFunc(selected, func(_ string, matches bool) bool { return !matches })
-	nodes, err := findRebootable(t, slices.Collect(maps.Keys(selected)))
+	nodes, err := findRebootable(from, slices.Collect(maps.Keys(selected)))
 	return slices.Sorted(maps.Keys(nodes)), err
 }
 

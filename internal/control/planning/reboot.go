@@ -133,6 +133,9 @@ func (s *Service) startNodeRollout(
 		return r, err
 	}
 	err = s.ChangeRollouts(ctx, now, by, nil, func(t *store.Tx, b *api.Blueprint) (err error) {
+		if err := checkExclusions(t, req.Order); err != nil {
+			return err
+		}
 		if r, err = s.addNodeRollout(t, b, req, patch); err != nil {
 			return err
 		}
@@ -251,9 +254,9 @@ func findBootableImage(from db.Querier, name string) (api.Image, error) {
 
 // findRebootable returns those of the given nodes whose agent has ever connected and that can be drained,
 // by ID. It reads them in batches, because all other writers wait for this transaction.
-func findRebootable(t *store.Tx, ids []string) (map[string]api.Node, error) {
+func findRebootable(from batchQuerier, ids []string) (map[string]api.Node, error) {
 	nodes := map[string]api.Node{}
-	err := t.EachBatch(linkedNodesQuery, lookupKeys(slices.Values(ids)), func(scan db.Scan) error {
+	err := from.EachBatch(linkedNodesQuery, lookupKeys(slices.Values(ids)), func(scan db.Scan) error {
 		n, err := store.ScanNode(scan)
 		allowsDrain := n.Policy == api.PolicyQuiesce || lifecycle.Accepts(lifecycle.Quiesce, n.Policy)
 		if allowsDrain && n.State != api.NodeDecommissioned {

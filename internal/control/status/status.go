@@ -142,6 +142,9 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if f.Budget.MissedPatch, err = c.planning.MissedPatch(ctx, f.AsOf); err != nil {
 		return nil, err
 	}
+	if f.PatchOrderObstacle, err = c.planning.PatchOrderObstacle(ctx); err != nil {
+		return nil, err
+	}
 	key, err := c.keys.MasterKey(ctx)
 	if err != nil {
 		return nil, err

@@ -169,6 +169,9 @@ type moduleState struct {
 	replaced      int              // old replicas whose replacement is verified, and that have not begun to leave
 
 	withFormerRule *module.Module // the desired version as the parent blueprint has it, if its placement rule has changed
+
+	valueChanges   *valueChanges // nil until valueChangesOf is called
+	groupLacksNode bool          // the rollout of the version waits for an absent node of a group; set by revokeAhead
 }
 
 // Values of moduleState.changedNode that are not the index of a node.

@@ -59,7 +59,7 @@ func (p *plan) groupWait(mr *moduleRollout, n *node) string {
 	}
 	if mr.groupReason == "" {
 		mr.groupReason = mr.rollout.Groups[mr.rollout.Group] + " goes first"
-		if obstacle, _ := p.inspectGroup(mr); obstacle != "" {
+		if obstacle := p.inspectGroup(mr).obstacle; obstacle != "" {
 			mr.groupReason += ", and " + obstacle
 		}
 	}
@@ -77,11 +77,11 @@ func (p *plan) advanceGroups(mr *moduleRollout) {
 		p.reportDone(about, orderChanged, describeRollout(r))
 	}
 	for mr.holdsBackGroups() && r.State.Running() {
-		obstacle, isEmpty := p.inspectGroup(mr)
-		if obstacle != "" {
+		group := p.inspectGroup(mr)
+		if group.obstacle != "" {
 			return
 		}
-		if isEmpty {
+		if group.isEmpty {
 			p.reportDone(about, groupEmpty, describeRollout(r), r.Groups[r.Group])
 		} else {
 			p.reportDone(about, groupVerified, describeRollout(r), r.Groups[r.Group])
@@ -91,10 +91,16 @@ func (p *plan) advanceGroups(mr *moduleRollout) {
 	}
 }
 
-// inspectGroup returns what keeps the group whose turn it is from being verified, or "". It prefers an obstacle that
-// may need an operator. isEmpty is true if the rollout changes nothing in the group.
-func (p *plan) inspectGroup(mr *moduleRollout) (obstacle string, isEmpty bool) {
-	mod, isEmpty := mr.mod, true
+// A groupState says how far a rollout has come with one group.
+type groupState struct {
+	obstacle  string // what keeps the group from being verified, or ""
+	lacksNode bool   // the obstacle is a node that is away
+	isEmpty   bool   // the rollout changes nothing in the group
+}
+
+// inspectGroup returns the state of the group whose turn it is. It prefers an obstacle that may need an operator.
+func (p *plan) inspectGroup(mr *moduleRollout) groupState {
+	mod, obstacle, isEmpty := mr.mod, "", true
 	isMember := func(n *node) bool {
 		isLeaving := n.input == nil || n.hasLeftFleet() || n.input.Policy == api.PolicyGracefulRemove
 		return !isLeaving && mr.groupOf(n) == mr.rollout.Group
@@ -114,18 +120,18 @@ func (p *plan) inspectGroup(mr *moduleRollout) (obstacle string, isEmpty bool) {
 			continue
 		}
 		if reason := p.deferReason(mr, n, pl); reason != "" {
-			return describeAbsent(n, reason), false
+			return lacking(n, reason)
 		}
 		if obstacle == "" {
 			obstacle = fmt.Sprintf("%s on %s has yet to be verified", pl.Name, n.title())
 		}
 	}
 	if mod.desired.Place.Replicas > 0 && isEmpty {
-		return p.absentHost(mr, isMember), true
+		return p.inspectHosts(mr, isMember)
 	}
 	// Replicas can run anywhere, but any other module has to be tried on each node that it selects.
 	if !mr.changesVersion() || mod.desired.Place.Replicas > 0 || !p.changesWorkload(mr) {
-		return obstacle, isEmpty
+		return groupState{obstacle: obstacle, isEmpty: isEmpty}
 	}
 	for i := range p.nodes {
 		n := &p.nodes[i]
@@ -133,38 +139,39 @@ func (p *plan) inspectGroup(mr *moduleRollout) (obstacle string, isEmpty bool) {
 			continue
 		}
 		if reason := n.ineligibleReason(mod.desired); reason != nil {
-			return describeAbsent(n, fmt.Sprint("its node is ", reason)), false
+			return lacking(n, fmt.Sprint("its node is ", reason))
 		}
 		if !n.isReachable() {
-			return describeAbsent(n, "its node is disconnected"), false
+			return lacking(n, "its node is disconnected")
 		}
 		obstacle, isEmpty = fmt.Sprintf("%s has yet to be placed on %s", mod.name, n.title()), false
 	}
-	return obstacle, isEmpty
+	return groupState{obstacle: obstacle, isEmpty: isEmpty}
 }
 
-// absentHost describes a node of a group without replicas that is away, or returns "". The group may be empty only
-// because its replica has left that node. Labels and values belong to other nodes, so they do not wait for it.
-func (p *plan) absentHost(mr *moduleRollout, isMember func(*node) bool) string {
+// inspectHosts returns the state of a group without replicas. It waits for a node that is away, because it may be empty
+// only because its replica has left that node. Labels and values belong to other nodes, so they do not wait for it.
+func (p *plan) inspectHosts(mr *moduleRollout, isMember func(*node) bool) groupState {
 	isForAll := mr.changesVersion() || mr.changesSecret()
 	if !isForAll || mr.rollout.RollbackOf != "" || !p.changesWorkload(mr) {
-		return ""
+		return groupState{isEmpty: true}
 	}
 	for i := range p.nodes {
 		switch n := &p.nodes[i]; {
 		case !isMember(n) || !selectsNode(mr.mod.desired, n.input):
 		case n.input.Policy == api.PolicyQuiesce:
-			return describeAbsent(n, "its node is "+describePolicy(n.input.Policy))
+			return lacking(n, "its node is "+describePolicy(n.input.Policy))
 		case n.input.Disconnected:
-			return describeAbsent(n, "its node is disconnected")
+			return lacking(n, "its node is disconnected")
 		}
 	}
-	return ""
+	return groupState{isEmpty: true}
 }
 
-// describeAbsent says why a group cannot be verified on node n, and how an operator gets past that.
-func describeAbsent(n *node, reason string) string {
-	return fmt.Sprintf("the change cannot be tried on %s: %s; bring the node back, or label it out of the group", n.title(), reason)
+// lacking returns the state of a group that cannot be verified on node n. It says how an operator gets past that.
+func lacking(n *node, reason string) groupState {
+	text := fmt.Sprintf("the change cannot be tried on %s: %s; bring the node back, or label it out of the group", n.title(), reason)
+	return groupState{obstacle: text, lacksNode: true}
 }
 
 // holdsUpGroup reports whether the later groups have to wait for placement pl, on node n.
@@ -204,7 +211,8 @@ func (p *plan) expectsPlacement(n *node, m *module.Module) bool {
 }
 
 // emptyGroups returns the selectors of the order of m that match none of the nodes on which m runs. staying holds the
-// placements that m keeps. The result is nil if m has nowhere to run, which is reported in another way.
+// placements that m keeps. The result is nil if m has nowhere to run, which is reported in another way. It includes
+// those of missingExclusions.
 func (p *plan) emptyGroups(m *module.Module, staying []placementRef) (empty []string) {
 	if m == nil || len(m.Rollout.Order) == 0 {
 		return nil
@@ -223,11 +231,46 @@ func (p *plan) emptyGroups(m *module.Module, staying []placementRef) (empty []st
 		}
 	}
 	for i, text := range m.Rollout.Order {
-		if len(isUsed) > 0 && !isUsed[i] {
+		switch {
+		case len(isUsed) == 0:
+		case !isUsed[i]:
 			empty = append(empty, text)
+		default:
+			empty = append(empty, p.missingExclusions(m, order[i])...)
 		}
 	}
 	return empty
+}
+
+// missingExclusions returns selectors for what a group of m's order excludes in vain, such as "evn=prod" for the group
+// "evn!=prod". A negated term is probably mistyped if no node has its label, or if the group takes all nodes of m.
+func (p *plan) missingExclusions(m *module.Module, group module.Selector) (missing []string) {
+	for _, term := range group.Terms() {
+		if !term.Negated {
+			continue
+		}
+		isKnown, takesAll := term.Key == "host" || term.Key == "serial", true
+		for i := range p.nodes {
+			n := &p.nodes[i]
+			if n.input == nil || n.hasLeftFleet() {
+				continue
+			}
+			isKnown = isKnown || n.input.Labels[term.Key] != ""
+			if selectsNode(m, n.input) && !n.input.matches(group) {
+				takesAll = false
+			}
+		}
+		switch {
+		case isKnown && !takesAll:
+		case len(term.Values) == 0:
+			missing = append(missing, term.Key)
+		default:
+			for _, value := range term.Values {
+				missing = append(missing, term.Key+"="+value)
+			}
+		}
+	}
+	return missing
 }
 
 // advanceGroups gives the next group its turn once the rollout has finished with the current one. It returns what the

@@ -171,6 +171,131 @@ func TestNewNodeOfLaterGroupGetsOldVersion(t *testing.T) {
 	f.expectVersions("112121")
 }
 
+// heldLabelFleet returns a fleet in which the label tier is 1 in effect. Staging is paused, and the app is not on n1.
+func heldLabelFleet(t *testing.T) *fleet {
+	f := stagedFleet(t, "", "")
+	for _, id := range []string{"n2", "n3", "n4", "n5"} {
+		f.setTier("1", id)
+	}
+	f.want(appModule(1, "{{ node.labels.tier }}", tieredHosts))
+	f.converge()
+	f.node("n5").Paused = true
+	f.converge()
+	return f
+}
+
+const tieredHosts = `"place":{"each_node":true,"where":"env"}` + stagingFirst
+
+func (f *fleet) setTier(tier string, ids ...string) {
+	for _, id := range ids {
+		n := f.node(id)
+		n.Labels = map[string]string{"env": n.Labels["env"], "tier": tier}
+	}
+}
+
+func TestHeldLabelReachesNoNewPlacement(t *testing.T) {
+	for name, tc := range map[string]struct {
+		change      func(f *fleet)
+		held, final string
+	}{
+		"node is selected again": {func(f *fleet) {
+			f.converge()
+			labels := f.node("n2").Labels
+			f.node("n2").Labels = map[string]string{"tier": "9"}
+			f.converge()
+			f.node("n2").Labels = labels
+		}, "-|-|1|1|1", "-|9|9|9|9"},
+		"module is added again": {func(f *fleet) {
+			f.converge()
+			f.unwant("app")
+			f.converge()
+			f.want(appModule(1, "{{ node.labels.tier }}", tieredHosts))
+		}, "-|-|-|-|1", "-|9|9|9|9"},
+		"node joins with the change": {func(f *fleet) { f.add("n6", 0, "env=us,tier=9") }, "-|1|1|1|1|-", "-|9|9|9|9|9"},
+		"label comes with a version": {func(f *fleet) {
+			f.want(appModule(2, "v{{ node.labels.tier }}", tieredHosts))
+			f.converge()
+			f.add("n6", 0, "env=us,tier=9")
+		}, "-|1|1|1|1|-", "-|v9|v9|v9|v9|v9"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := heldLabelFleet(t)
+			f.setTier("9", "n2", "n3", "n4", "n5")
+			tc.change(f)
+			f.converge()
+			f.expectFiles("/etc/app", tc.held)
+			f.expectReport("its label tier is being rolled out: env=staging goes first")
+			f.node("n5").Paused = false
+			f.converge()
+			f.expectFiles("/etc/app", tc.final)
+		})
+	}
+}
+
+func TestNewNodeWithEarlierLabelDoesNotWait(t *testing.T) {
+	f := heldLabelFleet(t)
+	f.setTier("9", "n2", "n5")
+	f.converge()
+	f.add("n6", 0, "env=us,tier=1")
+	f.converge()
+	f.expectFiles("/etc/app", "-|1|1|1|1|1")
+}
+
+func TestRolledBackLabelReachesNoNewPlacement(t *testing.T) {
+	f := heldLabelFleet(t)
+	f.node("n5").Paused = false
+	f.setTier("bad", "n2", "n5")
+	f.runFor(15*time.Minute, f.crashesOn("app", "/etc/app", "bad"))
+	f.add("n6", 0, "env=us,tier=bad")
+	f.converge()
+	f.expectFiles("/etc/app", "-|1|1|1|1|-")
+	f.expectReport("its label tier was rolled back on other nodes")
+}
+
+func TestVersionRevokesKeyWhileFirstGroupIsAway(t *testing.T) {
+	const key = `"ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f"`
+	accounts := func(version int, keys string) string {
+		user := `"resources":[{"user":{"name":"ann","ssh_keys":[` + keys + `]}},`
+		return strings.Replace(appModule(version, "a", eachNode+stagingFirst), `"resources":[`, user, 1)
+	}
+	f := stagedFleet(t, "", "")
+	f.want(accounts(1, key))
+	f.converge()
+	f.node("n5").Paused = true
+	f.want(accounts(2, ""))
+	f.runFor(10 * time.Second)
+	f.expectVersions("11111")
+	for _, n := range f.nodes {
+		d := f.applied(n.ID)
+		inEffect, _ := d.WithoutRevoked(d.Revocations)
+		if keys := inEffect.Find("user:ann").User.SSHKeys; len(keys) > 0 {
+			t.Errorf("%s has the keys %v, want none", n.ID, keys)
+		}
+	}
+}
+
+func TestReviewNamesMistypedNegation(t *testing.T) {
+	for group, want := range map[string][]string{
+		"evn!=us":        {"evn=us"},
+		"env!=su":        {"env=su"},
+		"env=eu,!frozen": {"frozen"},
+		"env!=us":        nil,
+	} {
+		t.Run(group, func(t *testing.T) {
+			f := stagedFleet(t, "a", eachNode)
+			before := f.input()
+			f.want(appModule(2, "a", eachNode+`,"rollout":{"order":["`+group+`"]}`))
+			var got []string
+			for _, impact := range planner.ReviewChange(before, f.input()).Impacts {
+				got = append(got, impact.EmptyGroups...)
+			}
+			if diff := cmp.Diff(want, got); diff != "" {
+				t.Errorf("ReviewChange found other empty groups (-want +got):\n%s", diff)
+			}
+		})
+	}
+}
+
 func TestNodeLabeledOutOfGroupIsNotAwaited(t *testing.T) {
 	f := stagedFleet(t, "a", stagedHosts)
 	f.node("n4").Disconnected = true

@@ -226,6 +226,9 @@ func (p *plan) mayYetCatchUp(mod *moduleState, n *node, at int) bool {
 // "". In its first rollout, a module normally goes to a few nodes as a trial (the canary), and then to
 // all the others at once, unless the module asks for batches.
 func (p *plan) newPlacementWait(mod *moduleState, n *node) string {
+	if reason := p.valueWait(mod, n); reason != "" {
+		return reason
+	}
 	m := mod.desired
 	switch {
 	case !mod.isRollingOut() || mod.startVersion != m || mod.isForced():

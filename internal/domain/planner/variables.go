@@ -163,12 +163,9 @@ func (p *plan) desiredInput(n *node, pl *api.BlueprintPlacement, name string) st
 	if secret, isSecret := strings.CutPrefix(name, resource.SecretPrefix); isSecret {
 		return strconv.FormatInt(p.input.Secrets[secret], 10)
 	}
-	if label, isLabel := strings.CutPrefix(name, module.LabelPrefix); isLabel && n.input.Labels[label] == "" {
-		// A deleted label that the placement requires keeps its last value until the placement is gone.
-		if slices.Contains(p.inputsInUse(pl).requiredLabels, label) {
-			p.reportNote(n.subjectOf(pl), deletedLabelKept, pl.Name, n.title(), label)
-			return cmp.Or(pl.Inputs[name], n.planned.Variables[name])
-		}
+	if p.keepsDeletedLabel(n, pl, name) {
+		p.reportNote(n.subjectOf(pl), deletedLabelKept, pl.Name, n.title(), strings.TrimPrefix(name, module.LabelPrefix))
+		return cmp.Or(pl.Inputs[name], n.planned.Variables[name])
 	}
 	switch {
 	case module.IsNodeVariable(name):
@@ -190,6 +187,13 @@ func (p *plan) desiredInput(n *node, pl *api.BlueprintPlacement, name string) st
 	}
 	p.indexMembers()
 	return p.groupDigest(blueprint.MembersKey(p.members, name, pl.Module))
+}
+
+// keepsDeletedLabel reports whether the named input is a label that pl requires and its node n no longer has. Such a
+// label keeps its last value until the placement is gone.
+func (p *plan) keepsDeletedLabel(n *node, pl *api.BlueprintPlacement, name string) bool {
+	label, isLabel := strings.CutPrefix(name, module.LabelPrefix)
+	return isLabel && n.input.Labels[label] == "" && slices.Contains(p.inputsInUse(pl).requiredLabels, label)
 }
 
 // variable returns the label or value of the node that a template variable names, or "".

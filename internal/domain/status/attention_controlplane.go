@@ -26,10 +26,14 @@ func (f *Fleet) checkOwnDisk(l *itemList, controlPlane subject) {
 	}
 }
 
-// checkMissedPatch adds an item if the last maintenance window's recurring patch did not start or did not finish.
+// checkMissedPatch adds an item if the last maintenance window's recurring patch did not start or did not finish,
+// or if the next one cannot start. The latter comes first, because a patch by hand would ignore the order.
 func (f *Fleet) checkMissedPatch(l *itemList) {
 	missed := f.Budget.MissedPatch
 	switch {
+	case f.PatchOrderObstacle != "":
+		l.add(api.AttentionPatchMissed, newSubject("recurring patch", api.RefPlanner, ""),
+			"no recurring patch can start: "+f.PatchOrderObstacle, "maintenance show")
 	case missed == nil:
 	case missed.Rollout != "":
 		l.add(api.AttentionPatchMissed, newSubject("recurring patch", api.RefRollout, missed.Rollout), missed.String(),

@@ -32,6 +32,9 @@ type Fleet struct {
 	Conditions  map[string][]api.Condition
 	Comparisons map[string]comparison.Summary // by server UUID
 
+	// PatchOrderObstacle is why the order of the recurring patch keeps it from starting, or "".
+	PatchOrderObstacle string
+
 	// ClockStep is how far the control plane's system clock has been set ahead of AsOf.
 	ClockStep time.Duration
 	// ClockDoubt is why the clock of a replica is implausible.

@@ -195,6 +195,31 @@ func TestReadOnlyPreviewIsNoOracle(t *testing.T) {
 	}
 }
 
+func TestReadOnlyPreviewDoesNotCompareOwnFileWithHiddenValue(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	const files = `{module: pv, place: {each_node: true}, values: {p: none}, resources: [{file: {path: /etc/pv, template: "p={{ values.p }}"}}]}
+---
+{node: web1, values: {p: hunter2}}`
+	const guess = `{node: web1, resources: [{file: {path: /etc/pv, template: "p=%s"}}]}`
+	f.Expect(cmdutil.ExitOK, files, "apply -f -"+clitest.Wait)
+	f.Expect(cmdutil.ExitOK, fmt.Sprintf(guess, "hunter2"), "apply -f - --dry-run")
+	f.Expect(cmdutil.ExitConflict, fmt.Sprintf(guess, "hunter3"), "apply -f - --dry-run", "apply twice")
+
+	f.Vars["MUSTER_KEY"] = createKey(t, f, api.ScopeReadOnly)
+	preview := func(text string) string {
+		code, stdout, stderr := f.Run(fmt.Sprintf(guess, text), "apply -f - --dry-run -o json")
+		return strings.ReplaceAll(fmt.Sprintf("exit code %d\n%s%s", code, stdout, stderr), text, "GUESS")
+	}
+	got := preview("hunter3")
+	if !strings.HasPrefix(got, "exit code 0\n") || !strings.Contains(got, "may be refused") {
+		t.Errorf("the preview did not succeed with a warning:\n%s", got)
+	}
+	if diff := cmp.Diff(got, preview("hunter2")); diff != "" {
+		t.Errorf("the preview reveals which guess is right (-wrong +right):\n%s", diff)
+	}
+}
+
 func TestReadOnlyPreviewShowsHarmAndErrors(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 2)

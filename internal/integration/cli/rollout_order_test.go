@@ -3,6 +3,7 @@ package cli_test
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
@@ -50,6 +51,38 @@ func TestOrderThatMatchesNoNodeIsSaidAtOnce(t *testing.T) {
 	} {
 		f.Expect(cmdutil.ExitConflict, "", command+" --dry-run", `the group "env=staging" of the order has none`)
 	}
+}
+
+func TestMistypedNegationInOrderIsSaidAtOnce(t *testing.T) {
+	t.Parallel()
+	f := startStaged(t)
+	f.Succeed("machine label web1 env=prod")
+	module := f.WriteFile("motd.yaml", "module: motd\nplace: {each_node: true}\nrollout: {order: [evn!=prod]}\n"+
+		"resources: [{file: {path: /etc/motd, content: hi}}]\n")
+	f.Expect(cmdutil.ExitFailed, "", "module add "+module, "no placement that matches evn=prod", "nothing was changed")
+	for _, command := range []string{
+		"machine patch web1 web2",
+		"machine reboot web1 web2",
+		`maintenance set --window "mon 02:00 1h UTC" --patch env`,
+	} {
+		f.Expect(cmdutil.ExitConflict, "", command+" --order evn!=prod --dry-run", "a label or name that no machine has")
+		f.Expect(cmdutil.ExitConflict, "", command+" --order env!=prdo --dry-run", "takes every node")
+		f.Succeed(command + " --order env!=prod --dry-run")
+	}
+}
+
+func TestEmptiedGroupOfRecurringPatchIsSaidAtOnce(t *testing.T) {
+	t.Parallel()
+	f := startStaged(t)
+	day := strings.ToLower(time.Now().UTC().AddDate(0, 0, 3).Format("Mon"))
+	f.Succeed(`maintenance set --window "` + day + ` 02:00 1h UTC" --patch policy=in_service --order env=staging --yes`)
+	const warning = "no recurring patch can start"
+	if got := f.Succeed("maintenance show"); strings.Contains(got, warning) {
+		t.Errorf("maintenance show warns although the group has a node:\n%s", got)
+	}
+	f.Succeed("machine label web2 env-")
+	f.Succeed("maintenance show", warning)
+	f.Succeed("status", warning)
 }
 
 func TestRebootWaitsForPausedStaging(t *testing.T) {
