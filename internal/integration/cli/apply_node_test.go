@@ -204,7 +204,7 @@ func TestReadOnlyPreviewDoesNotCompareOwnFileWithHiddenValue(t *testing.T) {
 	const guess = `{node: web1, resources: [{file: {path: /etc/pv, template: "p=%s"}}]}`
 	f.Expect(cmdutil.ExitOK, files, "apply -f -"+clitest.Wait)
 	f.Expect(cmdutil.ExitOK, fmt.Sprintf(guess, "hunter2"), "apply -f - --dry-run")
-	f.Expect(cmdutil.ExitConflict, fmt.Sprintf(guess, "hunter3"), "apply -f - --dry-run", "apply twice")
+	f.Expect(cmdutil.ExitUsage, fmt.Sprintf(guess, "hunter3"), "apply -f - --dry-run", "apply twice")
 
 	f.Vars["MUSTER_KEY"] = createKey(t, f, api.ScopeReadOnly)
 	preview := func(text string) string {

@@ -20,7 +20,7 @@ func TestStagingHowTo(t *testing.T) {
 			f.WriteFile("limits.yaml", strings.Replace(definition, "8192", "65536", 1))
 		}
 		if strings.Contains(step.Command, "rollout diff") {
-			f.Eventually("rollout status limits", `web1.* stays at version 1: env=staging goes first, and the change cannot be tried on web3`)
+			f.Eventually("rollout status limits", `2 nodes wait .*env=staging goes first, and the change cannot be tried on web3`)
 			f.Succeed("rollout status limits", `0/3 updated`)
 		}
 		f.Type(step)
