@@ -85,13 +85,13 @@ func (s *Service) ChangeBudget(t *store.Tx, c api.BudgetChange) (b api.Budget, p
 		}
 	}
 	t.ShowChange(store.DiffBudget, "", budgetForDiff(prev), budgetForDiff(b))
-	if !slices.Equal(b.PatchOrder, prev.PatchOrder) {
-		if err := checkExclusions(t, b.PatchOrder); err != nil {
+	if b.PatchSelector != prev.PatchSelector || !slices.Equal(b.PatchOrder, prev.PatchOrder) {
+		if err := checkPatchOrder(t, b); err != nil {
 			return b, nil, err
 		}
 	}
-	if b.PatchSelector != prev.PatchSelector || !slices.Equal(b.PatchOrder, prev.PatchOrder) {
-		if err := checkPatchOrder(t, b); err != nil {
+	if !slices.Equal(b.PatchOrder, prev.PatchOrder) {
+		if err := checkExclusions(t, b.PatchOrder); err != nil {
 			return b, nil, err
 		}
 	}

@@ -49,7 +49,8 @@ func (p *plan) revokeAhead() {
 // that is away. Without an order, it would go on without that node.
 func (mod *moduleState) isStuck() bool {
 	r := mod.rollout
-	return mod.groupLacksNode || r != nil && (r.State == api.RolloutHalted || r.State == api.RolloutStalled)
+	hasStopped := r != nil && (r.State == api.RolloutHalted || r.State == api.RolloutStalled)
+	return hasStopped || mod.groupLacksNode
 }
 
 // missingRevocations returns the revocations that placement pl on node n needs, and does not have yet.
