@@ -90,6 +90,11 @@ func (s *Service) ChangeBudget(t *store.Tx, c api.BudgetChange) (b api.Budget, p
 			return b, nil, err
 		}
 	}
+	if !slices.Equal(b.PatchOrder, prev.PatchOrder) {
+		if err := checkExclusions(t, b.PatchOrder); err != nil {
+			return b, nil, err
+		}
+	}
 	dueFrom, patch, err := s.reschedulePatch(t, b)
 	if err != nil {
 		return b, nil, err
