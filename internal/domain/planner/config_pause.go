@@ -21,11 +21,6 @@ func (n *node) isConfigPaused() bool { return n.input != nil && n.input.Paused }
 // revokeAhead takes from placements the accounts, SSH keys and groups that they would have lost by now, if
 // their node were not paused and the rollout of their module's version were not stuck.
 func (p *plan) revokeAhead() {
-	for _, mod := range p.order {
-		if mod.desired != nil && mod.holdsBackGroups() && !mod.isOnHold() {
-			mod.groupLacksNode = p.inspectGroup(&mod.moduleRollout).lacksNode
-		}
-	}
 	anyStuck := slices.ContainsFunc(p.order, (*moduleState).isStuck)
 	for i := range p.nodes {
 		n := &p.nodes[i]
@@ -45,12 +40,10 @@ func (p *plan) revokeAhead() {
 	}
 }
 
-// isStuck reports whether the rollout of the module's version has halted or stalled, or its order makes it wait for a node
-// that is away. Without an order, it would go on without that node.
+// isStuck reports whether the rollout of the module's version has halted or stalled.
 func (mod *moduleState) isStuck() bool {
 	r := mod.rollout
-	hasStopped := r != nil && (r.State == api.RolloutHalted || r.State == api.RolloutStalled)
-	return hasStopped || mod.groupLacksNode
+	return r != nil && (r.State == api.RolloutHalted || r.State == api.RolloutStalled)
 }
 
 // missingRevocations returns the revocations that placement pl on node n needs, and does not have yet.

@@ -170,8 +170,7 @@ type moduleState struct {
 
 	withFormerRule *module.Module // the desired version as the parent blueprint has it, if its placement rule has changed
 
-	valueChanges   *valueChanges // nil until valueChangesOf is called
-	groupLacksNode bool          // the rollout of the version waits for an absent node of a group; set by revokeAhead
+	valueChanges *valueChanges // nil until valueChangesOf is called
 }
 
 // Values of moduleState.changedNode that are not the index of a node.

@@ -93,9 +93,8 @@ func (p *plan) advanceGroups(mr *moduleRollout) {
 
 // A groupState says how far a rollout has come with one group.
 type groupState struct {
-	obstacle  string // what keeps the group from being verified, or ""
-	lacksNode bool   // the obstacle is a node that is away
-	isEmpty   bool   // the rollout changes nothing in the group
+	obstacle string // what keeps the group from being verified, or ""
+	isEmpty  bool   // the rollout changes nothing in the group
 }
 
 // inspectGroup returns the state of the group whose turn it is. It prefers an obstacle that may need an operator.
@@ -171,7 +170,7 @@ func (p *plan) inspectHosts(mr *moduleRollout, isMember func(*node) bool) groupS
 // lacking returns the state of a group that cannot be verified on node n. It says how an operator gets past that.
 func lacking(n *node, reason string) groupState {
 	text := fmt.Sprintf("the change cannot be tried on %s: %s; bring the node back, or label it out of the group", n.title(), reason)
-	return groupState{obstacle: text, lacksNode: true}
+	return groupState{obstacle: text}
 }
 
 // holdsUpGroup reports whether the later groups have to wait for placement pl, on node n.

@@ -252,7 +252,8 @@ func TestRolledBackLabelReachesNoNewPlacement(t *testing.T) {
 	f.expectReport("its label tier was rolled back on other nodes")
 }
 
-func TestVersionRevokesKeyWhileFirstGroupIsAway(t *testing.T) {
+// A version that replaces a key would otherwise leave production with neither key.
+func TestVersionKeepsKeyWhileFirstGroupIsAway(t *testing.T) {
 	const key = `"ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f"`
 	accounts := func(version int, keys string) string {
 		user := `"resources":[{"user":{"name":"ann","ssh_keys":[` + keys + `]}},`
@@ -268,8 +269,8 @@ func TestVersionRevokesKeyWhileFirstGroupIsAway(t *testing.T) {
 	for _, n := range f.nodes {
 		d := f.applied(n.ID)
 		inEffect, _ := d.WithoutRevoked(d.Revocations)
-		if keys := inEffect.Find("user:ann").User.SSHKeys; len(keys) > 0 {
-			t.Errorf("%s has the keys %v, want none", n.ID, keys)
+		if keys := inEffect.Find("user:ann").User.SSHKeys; len(keys) != 1 && !n.Paused {
+			t.Errorf("%s has the keys %v, want the old one", n.ID, keys)
 		}
 	}
 }
