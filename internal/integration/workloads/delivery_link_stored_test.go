@@ -87,6 +87,9 @@ func TestStoredDigestsAreThoseOfWhatWasSent(t *testing.T) {
 		}
 
 		checkOwnRolloutEntries(p, h.Node)
+		testbed.WaitFor(p, "the node to enter service, which is audited too", func() bool {
+			return Must[api.NodeDetail](p)(p.Admin.Node(ctx, h.Node)).State == api.NodeInService
+		})
 
 		// Without a refresh, the machine still counts as seen when its agent starts.
 		head := p.AuditHead()
@@ -99,7 +102,8 @@ func TestStoredDigestsAreThoseOfWhatWasSent(t *testing.T) {
 			return p.Clock().Sub(p.Registration(h.UUID).LastSeen) <= time.Second
 		})
 		if after := p.AuditHead(); after != head {
-			p.Errorf("the audit log went from %s to %s", head, after)
+			newest := Must[api.Page[api.AuditEntry]](p)(p.Admin.Audit(ctx, api.AuditFilter{NewestFirst: true})).Items[0]
+			p.Errorf("the audit log went from %s to %s, and ends with %s of %s: %s", head, after, newest.Action, newest.Subject, newest.Detail)
 		}
 
 		report.Lines[0].Reason = strings.Repeat("x", 5000)
