@@ -27,7 +27,7 @@ func TestMachineLifecycle(t *testing.T) {
 	f.waitForDemo(t)
 
 	t.Log("approve the setup")
-	b.waitForText(".items li", dev.DemoFaultyNode) // the last change to the list
+	b.waitForText(".items li", "Halted") // the last change to the list, which could swallow a click
 	b.click(containing(".items li", serial).control("Review setup"))
 	b.fill(field("hostname"), hostname)
 	b.waitForText("#dialog-details .pool", "Mirror")
