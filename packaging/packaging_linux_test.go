@@ -11,19 +11,19 @@ import (
 	"testing"
 )
 
-// Removing the package stops its services. The postinstall script must then print the command that enables those which were set
-// up, and print none on a first installation or an upgrade. succeeds is a shell pattern of the systemctl calls that succeed.
-func TestInstallNamesStoppedServices(t *testing.T) {
+// The postinstall script neither starts nor restarts a service, so it must print the command that does. Removing the package has
+// stopped the services, and an upgrade leaves them running. succeeds is a shell pattern of the systemctl calls that succeed.
+func TestInstallNamesServicesToStart(t *testing.T) {
 	script, err := os.ReadFile("muster.postinstall")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct{ name, flags, succeeds, want string }{
 		{name: "first installation", succeeds: "daemon-reload"},
-		{name: "upgrade", flags: "--flag", succeeds: "*"},
+		{name: "upgrade", flags: "--flag", succeeds: "*", want: "restart musterd muster-booter muster-booter@eno3"},
 		{
 			name: "after a removal", flags: "--flag", succeeds: "daemon-reload|*is-enabled*",
-			want: "muster-booter@eno3 muster-booter muster-backup.timer musterd",
+			want: "enable --now musterd muster-booter muster-booter@eno3 muster-backup.timer",
 		},
 	} {
 		dir := t.TempDir()
@@ -42,10 +42,10 @@ func TestInstallNamesStoppedServices(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v: %s", c.name, err, out)
 		}
-		_, units, _ := strings.Cut(string(out), "systemctl enable --now ")
-		got := slices.Sorted(strings.FieldsSeq(units))
+		_, arguments, _ := strings.Cut(string(out), "run: systemctl ")
+		got := slices.Sorted(strings.FieldsSeq(arguments))
 		if want := slices.Sorted(strings.FieldsSeq(c.want)); !slices.Equal(got, want) {
-			t.Errorf("%s: the script advises enabling %q, want %q; it printed %q", c.name, got, want, out)
+			t.Errorf("%s: the script advises systemctl with %q, want %q; it printed %q", c.name, got, want, out)
 		}
 	}
 }

@@ -71,7 +71,7 @@ func (s *setup) configureBooter(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	flags := s.booterArguments(s.opts, token.Addresses(), token.Fingerprint)
+	flags := s.booterArguments(s.opts, s.facts, token.Addresses(), token.Fingerprint)
 	if !s.addBooter {
 		// Keep the existing flags, which an operator may have edited. Update only the CA, because the
 		// control plane may have been reinstalled.
@@ -231,7 +231,7 @@ func (s *setup) runBooter(ctx context.Context) error {
 // awaitBooter is a cmdutil.Condition that is met once the booter accepts connections. If the control plane
 // runs on this server, the booter must also have reported that it can serve the enrollment image.
 func (s *setup) awaitBooter(ctx context.Context) (pending string, err error) {
-	// A booter always listens at the interface's first address.
+	// Without --address, a booter listens at the interface's first address.
 	host := s.booterFlag("--address", s.facts.addresses[0].Addr().String())
 	address := net.JoinHostPort(host, s.booterFlag("--bus-port", "5672"))
 	conn, dialErr := (&net.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, "tcp", address)

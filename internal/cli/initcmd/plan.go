@@ -155,10 +155,21 @@ func chooseAddress(o options, f facts) netip.Prefix {
 	// The criteria are in order of preference.
 	for _, fits := range []func(netip.Prefix) bool{isInPolicy, containsRange, isStatic, fitsBootNetwork, netip.Prefix.IsValid} {
 		if i := slices.IndexFunc(f.addresses, fits); i >= 0 {
-			return f.addresses[i]
+			return preferNamed(f.addresses[i], o, f)
 		}
 	}
 	return netip.Prefix{}
+}
+
+// preferNamed returns the address that --address names, if the boot interface has it in the subnet of chosen.
+// Otherwise it returns chosen.
+func preferNamed(chosen netip.Prefix, o options, f facts) netip.Prefix {
+	for _, a := range f.addresses {
+		if a.Addr().String() == o.address && a.Masked() == chosen.Masked() {
+			return a
+		}
+	}
+	return chosen
 }
 
 func (p *plan) warn(format string, args ...any) {

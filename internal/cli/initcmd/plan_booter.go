@@ -126,11 +126,16 @@ func (p *plan) checkJoinedNetwork(o options, f facts, policy api.BootPolicy, boo
 }
 
 // booterArguments returns the flags of a new booter that trusts the CA with the given fingerprint.
-func (p *plan) booterArguments(o options, control string, fingerprint []byte) string {
+func (p *plan) booterArguments(o options, f facts, control string, fingerprint []byte) string {
 	flags := fmt.Sprintf("--control %s --ca %x --key-file %s --enroll-key-file %s --ipxe %s",
 		control, fingerprint, p.booter.key, p.booter.enrollKey, loadersDir)
 	if !strings.Contains(p.booter.name, "@") { // muster-booter@INTERFACE gets the interface from its unit name
 		flags = "--interface " + o.iface + " " + flags
+	}
+	// By itself, a booter serves from the interface's first address in the boot network.
+	first := slices.IndexFunc(f.addresses, func(a netip.Prefix) bool { return a.Masked() == p.address.Masked() })
+	if f.addresses[first] != p.address {
+		flags += " --address " + p.address.Addr().String()
 	}
 	if p.proxy {
 		flags += " --proxy"

@@ -58,7 +58,7 @@ func finished(t *testing.T, o options) facts {
 	f := newServer()
 	p := mustDecide(t, o, f)
 	f.files[controlEnv] = p.controlEnv
-	f.files[p.booter.env] = withEnvVariable("", booterFlags, p.booterArguments(o, "https://10.77.0.1:8443", []byte{1}))
+	f.files[p.booter.env] = withEnvVariable("", booterFlags, p.booterArguments(o, f, "https://10.77.0.1:8443", []byte{1}))
 	f.hasState, f.running = true, true
 	f.policy = &api.BootPolicy{Networks: []api.AdminNetwork{p.network}, SSHKeys: p.sshKeys, EnrollmentImage: &api.ImageRef{Name: "linux"}}
 	return f
@@ -223,6 +223,22 @@ func TestSeveralAddresses(t *testing.T) {
 	} {
 		p := mustDecide(t, options{iface: "eno2", addresses: c.rangeFlag}, c.facts)
 		expect.Equal(t, name+": the start of the range", p.network.Start, c.wantStart)
+	}
+}
+
+func TestBooterServesFromTheNamedAddress(t *testing.T) {
+	f := newServer()
+	f.addresses, f.own = prefixes("10.77.0.1/24 10.77.0.2/24 10.78.0.1/24"), addresses("10.77.0.1 10.77.0.2 10.78.0.1")
+	for name, c := range map[string]struct{ named, want string }{
+		"no address":                   {named: "", want: ""},
+		"the first address":            {named: "10.77.0.1", want: ""},
+		"the second address":           {named: "10.77.0.2", want: "10.77.0.2"},
+		"an address in another subnet": {named: "10.78.0.1", want: ""},
+	} {
+		o := options{iface: "eno2", address: c.named}
+		p := mustDecide(t, o, f)
+		flags := strings.Fields(p.booterArguments(o, f, "https://10.77.0.1:8443", []byte{1}))
+		expect.Equal(t, name+": the booter's --address", flagValue(flags, "--address"), c.want)
 	}
 }
 
