@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"muster.internal/api/resource"
@@ -17,8 +18,8 @@ import (
 // /run, because the agent writes them for each change.
 const (
 	keepRoutesFile = "/run/systemd/networkd.conf.d/05-muster.conf"
-	keepLinkPrefix = "/run/systemd/network/05-muster-"
-	keepLinkSuffix = ".network.d/keep.conf"
+	keepLinkPrefix = "/run/systemd/network/" // the name of a .network file follows
+	keepLinkSuffix = ".d/muster-keep.conf"
 )
 
 // A foreignItem is an address or a static route that another program, such as keepalived, has added to an interface.
@@ -177,23 +178,57 @@ func (h *Host) undisturbedLinks(k kernel, old, r *record) map[string]bool {
 	return all
 }
 
-// keepForeign tells systemd-networkd to leave other programs' routes and rules alone, and their addresses on the
-// undisturbed interfaces of r. On an interface that the previous configuration does not declare, that would also
-// keep what the machine's own files have set, so it is done there only if there is something to keep.
-func (h *Host) keepForeign(previous *resource.Network, r *record) (err error) {
+// keepForeign tells systemd-networkd to leave other programs' routes and rules alone, and their addresses on
+// every interface that the change from the previous network to r does not disturb.
+func (h *Host) keepForeign(k kernel, previous *resource.Network, r *record) error {
+	err := h.write(keepRoutesFile, "[Network]\nManageForeignRoutes=no\nManageForeignRoutingPolicyRules=no\n", 0o644)
 	stale, _ := filepath.Glob(h.Root + keepLinkPrefix + "*" + keepLinkSuffix)
-	for _, file := range append(stale, h.Root+keepRoutesFile) {
-		err = errors.Join(err, os.RemoveAll(file))
+	for _, file := range stale {
+		err = errors.Join(err, os.Remove(file))
 	}
 	for id, isUndisturbed := range r.undisturbed {
+		// On a newly declared interface, the drop-in would also keep what the machine's own files have set. So
+		// it is written there only if there is something to keep.
 		wasDeclared := slices.ContainsFunc(previous.Links(), func(l resource.Link) bool { return l.ID == id })
 		if isUndisturbed && (wasDeclared || len(r.Kept) > 0) {
-			err = errors.Join(err,
-				h.write(keepLinkPrefix+id+keepLinkSuffix, "[Network]\nKeepConfiguration=static\n", 0o644),
-				h.write(keepRoutesFile, "[Network]\nManageForeignRoutes=no\nManageForeignRoutingPolicyRules=no\n", 0o644))
+			err = errors.Join(err, h.keepAddresses(networkdPrefix+id+".network"))
+		}
+	}
+	// A restart also resets the interfaces that only the machine's own files configure.
+	inFiles := h.prefixesInFiles(&networkd)
+	isForeign := func(a address) bool { return a.Addr().IsGlobalUnicast() && !a.dynamic && !inFiles[a.Prefix.String()] }
+	for _, d := range k.interfaces {
+		isDeclared := k.declaredAs(previous, d) != nil || k.declaredAs(r.Network, d) != nil
+		if isDeclared || !slices.ContainsFunc(d.addresses, isForeign) {
+			continue
+		}
+		if file := h.networkFileOf(d); file != "" {
+			err = errors.Join(err, h.keepAddresses(file))
 		}
 	}
 	return err
+}
+
+// keepAddresses tells systemd-networkd to keep the static addresses on the interfaces that a .network file configures.
+func (h *Host) keepAddresses(networkFile string) error {
+	keep := "static"
+	text, _ := os.ReadFile(h.Root + networkFile) // an unreadable file configures nothing
+	if strings.Contains(string(text), "KeepConfiguration=") {
+		keep = "yes" // the file may keep a DHCP lease, as on the boot NIC, which "static" would undo
+	}
+	return h.write(keepLinkPrefix+filepath.Base(networkFile)+keepLinkSuffix, "[Network]\nKeepConfiguration="+keep+"\n", 0o644)
+}
+
+// networkFileOf returns the path of the file with which systemd-networkd has configured d, or "" if it does not
+// manage d. It reads the service's state file, because networkctl prints JSON only from systemd 249.
+func (h *Host) networkFileOf(d *device) string {
+	state, _ := os.ReadFile(h.Root + "/run/systemd/netif/links/" + strconv.Itoa(d.index)) // an unmanaged interface may have none
+	for line := range strings.Lines(string(state)) {
+		if file, found := strings.CutPrefix(line, "NETWORK_FILE="); found {
+			return strings.TrimSpace(file)
+		}
+	}
+	return ""
 }
 
 // dropRules removes the routing policy rules that the previous configuration declares and n does not.

@@ -44,7 +44,7 @@ func TestChangedInterfaceKeepsWhatOthersAdded(t *testing.T) {
 		"systemctl restart systemd-networkd.service",
 	}
 	expect.Equal(t, "the commands of the change", h.commands, want)
-	if _, err := os.Stat(h.Root + keepLinkPrefix + "storage" + keepLinkSuffix); err != nil {
+	if _, err := os.Stat(h.Root + keepLinkPrefix + "05-muster-storage.network" + keepLinkSuffix); err != nil {
 		t.Errorf("systemd-networkd was not told to keep the address: %v", err)
 	}
 }

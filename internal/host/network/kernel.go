@@ -15,6 +15,7 @@ import (
 // A device is a network interface in the kernel.
 type device struct {
 	name         string
+	index        int
 	altNames     []string
 	kind         string // the type of a virtual interface, such as bond or veth; "" for a physical one
 	isEthernet   bool

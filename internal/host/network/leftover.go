@@ -16,7 +16,7 @@ func (h *Host) resetLeftovers(k kernel, old, r *record) {
 	previous, n := networkOf(old), r.Network
 	h.dropRules(k, previous, n)
 	if r.manager() == &networkd {
-		_ = h.keepForeign(previous, r)
+		_ = h.keepForeign(k, previous, r)
 	}
 
 	for _, d := range k.interfaces {

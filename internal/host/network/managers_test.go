@@ -38,6 +38,9 @@ ethernets:
     - {from: "fd00:1::/64", table: 7, priority: 100}
 `
 
+// privateMachine holds the namespaces that startManager needs.
+const privateMachine = syscall.CLONE_NEWNS | syscall.CLONE_NEWNET | syscall.CLONE_NEWPID | syscall.CLONE_NEWUTS
+
 // The same networks have the same effect with the real systemd-networkd and the real NetworkManager.
 func TestManagersForReal(t *testing.T) {
 	testbed.Part(t, "drivers")
@@ -46,11 +49,40 @@ func TestManagersForReal(t *testing.T) {
 	for _, m := range managers {
 		t.Run(strings.TrimSuffix(m.unit, ".service"), func(t *testing.T) {
 			t.Parallel()
-			const private = syscall.CLONE_NEWNS | syscall.CLONE_NEWNET | syscall.CLONE_NEWPID | syscall.CLONE_NEWUTS
-			if hosttest.InNamespaces(t, private, func() { hosttest.MakeMountsPrivate(t) }, func() {}) {
+			if hosttest.InNamespaces(t, privateMachine, func() { hosttest.MakeMountsPrivate(t) }, func() {}) {
 				changeNetworks(t, startManager(t, u, m), m)
 			}
 		})
+	}
+}
+
+// A change restarts systemd-networkd, which also configures interfaces that muster does not declare.
+func TestUndeclaredInterfaceForReal(t *testing.T) {
+	testbed.Part(t, "drivers")
+	hosttest.RequirePrograms(t, "ip", "nsenter", "dnsmasq", "dbus-daemon", "/lib/systemd/systemd-networkd")
+	if !hosttest.InNamespaces(t, privateMachine, func() { hosttest.MakeMountsPrivate(t) }, func() {}) {
+		return
+	}
+	h := startManager(t, findUnpacked(t), &networkd)
+	hosttest.Sh(t, `mkdir -p /run/systemd/network
+		printf '%s\n' '[Match]' Name=uplink '[Network]' Address=192.0.2.9/24 LinkLocalAddressing=no \
+			>/run/systemd/network/10-cloud-init.network`)
+	_, err := h.Run("systemctl", "restart", networkd.unit)
+	expect.NoError(t, "starting systemd-networkd", err)
+	const awaitUplink = `timeout 60 sh -c 'until grep -qs ADMIN_STATE=configured /run/systemd/netif/links/$(cat /sys/class/net/uplink/ifindex)
+		do sleep 0.1; done'`
+	hosttest.Sh(t, awaitUplink)
+	hosttest.Sh(t, `ip address add 192.0.2.50/32 dev uplink; ip route add 10.78.0.0/16 via 192.0.2.1 proto bird
+		ip rule add priority 50 from 10.77.0.0/16 table 66`)
+
+	file, err := resource.ParseNetwork("test", []byte("ethernets: {backup: {addresses: [198.51.100.10/24]}}"))
+	expect.NoError(t, "ParseNetwork", err)
+	for _, change := range []func() error{func() error { return h.PutOrAsk(file.Network) }, h.Remove} {
+		expect.NoError(t, "the change", change())
+		hosttest.Sh(t, awaitUplink)
+		expectOutput(t, "ip address show uplink", "192.0.2.50/32")
+		expectOutput(t, "ip route show 10.78.0.0/16", "dev uplink")
+		expectOutput(t, "ip rule", "lookup 66")
 	}
 }
 
@@ -221,6 +253,12 @@ func startManager(t *testing.T, u unpacked, m *manager) *Host {
 		$site ip link set backup up
 		$site ip address add 192.0.2.1/24 dev uplink
 		$site dnsmasq -C /dev/null -p 0 --no-ping -K -l /run/leases -F 192.0.2.10,192.0.2.20 -O option:mtu,1400`)
+	if m == &networkd {
+		// Without udev, systemd-networkd 252 configures an interface before it has read its addresses, and so
+		// removes none. A writable /sys and these records make it behave as on a real machine.
+		hosttest.Sh(t, `mount -o remount,rw /sys; mkdir -p /run/udev/data
+			for index in $(cat /sys/class/net/*/ifindex); do echo I:1 >/run/udev/data/n$index; done`)
+	}
 	log, err := os.Create("/run/log")
 	if err != nil {
 		t.Fatal(err)
@@ -244,6 +282,7 @@ func startManager(t *testing.T, u unpacked, m *manager) *Host {
 			if daemon != nil {
 				daemon.Process.Signal(syscall.SIGUSR2) // the unit's RestartKillSignal, which keeps the leases
 				daemon.Wait()
+				os.RemoveAll("/run/systemd/netif/links") // so that a test which waits for an interface sees the new process
 			}
 			return "", start(exec.Command("/lib/systemd/systemd-networkd"))
 		}

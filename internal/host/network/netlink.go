@@ -70,6 +70,7 @@ func (h *Host) deviceOf(l netlink.Link, names map[int]string) *device {
 	a := l.Attrs()
 	d := &device{
 		name:         a.Name,
+		index:        a.Index,
 		altNames:     a.AltNames,
 		isEthernet:   a.EncapType == "ether",
 		driver:       h.driverOf(a.Name),
