@@ -244,6 +244,26 @@ func OwnDeclarationIsApplied(a *cmdutil.App, f api.Fleet, n api.Node, generation
 	}
 }
 
+// CurrentDeclarationIsApplied is like generationIsApplied, for the generation that the node has when the
+// condition is first checked.
+func CurrentDeclarationIsApplied(f api.Fleet, nodeID string) cmdutil.Condition {
+	var isApplied cmdutil.Condition
+	return func(ctx context.Context) (string, error) {
+		if isApplied == nil {
+			n, err := f.Node(ctx, nodeID)
+			if err != nil {
+				return "", err
+			}
+			d, err := f.Declaration(ctx, nodeID)
+			if err != nil {
+				return "", err
+			}
+			isApplied = generationIsApplied(f, n.Node, d.Generation)
+		}
+		return isApplied(ctx)
+	}
+}
+
 // printDeclarationDiff prints changes in diff style, with "-" for removed lines and "+"
 // for added ones.
 func printDeclarationDiff(a *cmdutil.App, w io.Writer, changes []explain.DeclarationChange) {

@@ -12,6 +12,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/configcmd"
 	"muster.internal/internal/cli/rolloutcmd"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
@@ -74,8 +75,7 @@ contain lowercase letters, digits and underscores.`,
 			if err != nil {
 				return err
 			}
-			isRolledOut := rolloutcmd.WaitForInputs(a, f, []string{resource.SecretPrefix + s.Name})
-			return a.PrintResultAndWait(c.Context(), s, isRolledOut, func(w io.Writer) {
+			return a.PrintResultAndWait(c.Context(), s, secretIsInUse(a, f, s), func(w io.Writer) {
 				fmt.Fprintf(w, "secret %s set to version %d, used by %s; refer to it in templates as {{ %s%[1]s }}\n",
 					display.Clean(s.Name), s.Version, api.Count(len(s.Nodes), "node"), resource.SecretPrefix)
 				if len(s.Modules) > 0 && s.Version > 1 {
@@ -93,6 +93,16 @@ contain lowercase letters, digits and underscores.`,
 	}
 	c.Flags().StringVar(&file, "file", "", "read the value from this `file`")
 	return c
+}
+
+// secretIsInUse returns the condition that the secret's rollouts have completed, and that every node which uses
+// the secret has applied its new value. Some uses get the value without a rollout.
+func secretIsInUse(a *cmdutil.App, f api.Fleet, s api.Secret) cmdutil.Condition {
+	conditions := []cmdutil.Condition{rolloutcmd.WaitForInputs(a, f, []string{resource.SecretPrefix + s.Name})}
+	for _, nodeID := range s.Nodes {
+		conditions = append(conditions, configcmd.CurrentDeclarationIsApplied(f, nodeID))
+	}
+	return cmdutil.WaitForAll(conditions)
 }
 
 func secretLs(a *cmdutil.App) *cobra.Command {

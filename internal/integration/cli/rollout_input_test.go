@@ -80,6 +80,22 @@ func TestSecretCanBeFollowedAndUndone(t *testing.T) {
 	f.Eventually("status", "the change of secret key was rolled back: undone by")
 }
 
+// A node's own resources get a new secret without a rollout. The operator revokes the old value once --wait
+// has succeeded, so it must not succeed while such a node has the old value.
+func TestWaitForASecretCoversOwnResources(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	f.Expect(cmdutil.ExitOK, "one", "secret set key")
+	own := f.WriteFile("own.yaml", `resources: [{file: {path: /etc/app, secret: true, template: "{{ secret_key }}"}}]`)
+	f.Succeed("machine config set web1 " + own + clitest.Wait)
+
+	f.Succeed("machine config pause web1 --for 1h --reason test" + clitest.Wait)
+	f.Expect(cmdutil.ExitFailed, "two", "secret set key"+clitest.Wait, "node web1 does not match its declaration")
+
+	f.Succeed("machine config resume web1")
+	f.Expect(cmdutil.ExitOK, "three", "secret set key"+clitest.Wait, "done")
+}
+
 func TestPreviewShowsWhatAValueRestarts(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 2)
