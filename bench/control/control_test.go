@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"muster.internal/bench/measure"
 	"muster.internal/internal/testbed/expect"
 
 	"muster.internal/internal/testbed"
@@ -56,21 +57,11 @@ func TestSmallFleet(t *testing.T) {
 	expect.NoError(t, "measurePackages", measurePackages(t.Context(), settings{hosts: 3, program: program, samples: 1}, 2))
 }
 
-// baselineOutput is the output of two runs that were stopped early. The second has a column of requests.
-const baselineOutput = `1000 hosts, one musterd, SQLite
-phase                time s    CPU s      peak declared  applied  per node   audit    growth   operator: median, slowest
-idle                   60.0     2.00  491.0 MB        0        0    1.5 kB       0  159.7 kB   4ms, 33ms
-  21 of 100 replicas have version 2
-rollout               527.6    40.00  519.8 MB        0        0   50.0 kB     290  -16.4 kB   7ms, 3.03s; slowest host call 10.405s
-10000 hosts, one musterd, SQLite
-idle                  120.0    48.00 1672.0 MB        0        0     0.00    1.5 kB       0    1.2 MB   4ms, 33ms
-`
-
-// The goals are computed from saved runs of several sizes and from the baseline's printed output. Each line of want gives a goal, its
+// The goals are computed from saved runs of several sizes. Each line of want gives a goal, its
 // measured value and its limit.
 func TestGoalsCompareRuns(t *testing.T) {
 	const s = time.Second
-	file, baselineFile := filepath.Join(t.TempDir(), "results.json"), filepath.Join(t.TempDir(), "baseline")
+	file := filepath.Join(t.TempDir(), "results.json")
 	var all []result
 	for _, r := range []result{
 		{Hosts: 1000, Phases: map[string]cost{rolloutPhase: {CPU: 99 * s}}}, // replaced by the next run of this size
@@ -94,33 +85,50 @@ func TestGoalsCompareRuns(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := os.WriteFile(baselineFile, []byte(baselineOutput), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	baseline, err := loadBaseline(baselineFile)
-	if err != nil {
-		t.Fatal(err)
-	}
-	var got strings.Builder
-	for _, g := range goalsOf(all, baseline) {
-		fmt.Fprintf(&got, "%s = %.3g of %g\n", g.What, g.Measured, g.Limit)
-	}
 	want := `A replica fails or a node joins, among 1,000: declarations to others = 1 of 0
 The same: applies on others = 2 of 0
 The same: most kB to another node = 1 of 2
 The same: additional audit entries among 10,000 = 1 of 0
 A replica fails among 10,000: CPU beyond idle, in answer floors = 2 of 3
 A node joins among 10,000: CPU beyond idle, in answer floors = 4 of 3
-10,000 idle: CPU / baseline's = 0.25 of 0.5
 The control plane restarts under 10,000: requests per node = 1 of 1
 10,000 return after a power loss: requests per node = 1.5 of 1
 The same: CPU, in TLS floors = 2 of 2.5
 Peak memory with 10,000, in TLS floors = 2.8 of 3
-Rollout on 1,000: CPU / baseline's = 0.25 of 0.5
-The same: bytes per node / baseline's = 0.6 of 0.5
 Three replicas, 5,000 nodes: CPU / one's, in the worst phase with work (deploy) = 1.6 of 1.5
 `
-	expect.Equal(t, "the goals", got.String(), want)
+	expect.Equal(t, "the goals", describeGoals(goalsOf(all, nil)), want)
+}
+
+func describeGoals(goals measure.Goals) string {
+	var text strings.Builder
+	for _, g := range goals {
+		fmt.Fprintf(&text, "%s = %.3g of %g\n", g.What, g.Measured, g.Limit)
+	}
+	return text.String()
+}
+
+// runWith returns a run of 1,000 hosts, in which each phase with work and the idle phase have the same cost.
+func runWith(each cost) result {
+	r := result{Hosts: 1000, Phases: map[string]cost{idlePhase: each}}
+	for _, name := range phasesWithWork {
+		r.Phases[name] = each
+	}
+	return r
+}
+
+func TestGoalsCompareWithTheBaseline(t *testing.T) {
+	const s = time.Second
+	was := runWith(cost{Time: 60 * s, CPU: 10 * s, PeakMemory: 100, MeanBytes: 1000})
+	is := runWith(cost{Time: 30 * s, CPU: 4 * s, PeakMemory: 110, MeanBytes: 900})
+	is.Phases[deployPhase] = cost{CPU: 13 * s}
+	want := `1,000 nodes: CPU / baseline's, in the worst phase with work (deploy) = 1.3 of 1.2
+The same: idle CPU / baseline's = 0.8 of 1.2
+The same: peak memory / baseline's = 1.1 of 1.2
+The same: duration of the rollout / baseline's = 0.5 of 1.2
+The same: bytes per node in the rollout / baseline's = 0.9 of 1.2
+`
+	expect.Contains(t, "the goals", describeGoals(goalsOf([]result{is}, []result{was})), want)
 }
 
 // starve limits a busy process to a share of one CPU, here a tenth for one second.

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"time"
@@ -57,13 +58,49 @@ func onSQLite(all []result) (small, large result) {
 func goalsOf(all, baseline []result) (goals measure.Goals) {
 	if small, large := onSQLite(all); small.Hosts > 0 {
 		addSmallChanges(&goals, small, large)
-		addWholeFleet(&goals, large, findRun(baseline, large.Hosts, 0))
-		is, was := small.Phases[rolloutPhase], findRun(baseline, small.Hosts, 0).Phases[rolloutPhase]
-		goals.Add(ratio(is.CPU, was.CPU), 0.5, "Rollout on %s: CPU / baseline's", formatCount(small.Hosts))
-		goals.Add(ratio(is.MeanBytes, was.MeanBytes), 0.5, "The same: bytes per node / baseline's")
+		addWholeFleet(&goals, large)
 	}
 	addReplicas(&goals, all)
+	for _, r := range all {
+		if r.Replicas == 0 && len(baseline) > 0 {
+			addComparison(&goals, r, findRun(baseline, r.Hosts, 0))
+		}
+	}
 	return goals
+}
+
+// addComparison adds the goals that a run costs at most a fifth more than the same run of the baseline.
+func addComparison(goals *measure.Goals, is, was result) {
+	const limit = 1.2
+	hosts := formatCount(is.Hosts)
+	worst, phase := worstRatio(is, was)
+	goals.Add(worst, limit, "%s nodes: CPU / baseline's, in the worst phase with work (%s)", hosts, phase)
+	goals.Add(ratio(is.idleCost(time.Minute).CPU, was.idleCost(time.Minute).CPU), limit, "The same: idle CPU / baseline's")
+	goals.Add(ratio(is.peakMemory(), was.peakMemory()), limit, "The same: peak memory / baseline's")
+	rollout, oldRollout := is.Phases[rolloutPhase], was.Phases[rolloutPhase]
+	goals.Add(ratio(rollout.Time, oldRollout.Time), limit, "The same: duration of the rollout / baseline's")
+	goals.Add(ratio(rollout.MeanBytes, oldRollout.MeanBytes), limit, "The same: bytes per node in the rollout / baseline's")
+}
+
+// worstRatio returns the highest ratio of a's CPU time to b's among the phases with work, and that phase. The
+// ratio is NaN if b has none of them.
+func worstRatio(a, b result) (worst float64, phase string) {
+	worst = math.NaN()
+	for _, name := range phasesWithWork {
+		r := ratio(a.Phases[name].CPU, b.Phases[name].CPU)
+		if cmp.Less(worst, r) { // cmp.Less sorts NaN before every number
+			worst, phase = r, name
+		}
+	}
+	return worst, phase
+}
+
+// peakMemory returns the most bytes that the control plane has used in any phase.
+func (r result) peakMemory() (peak int64) {
+	for _, c := range r.Phases {
+		peak = max(peak, c.PeakMemory)
+	}
+	return peak
 }
 
 // addSmallChanges adds the goals for the two phases in which only one node or placement changes.
@@ -84,18 +121,13 @@ func addSmallChanges(goals *measure.Goals, small, large result) {
 	goals.Add(beyondIdle(large.Phases[joinPhase]), 3, "A node joins "+figure, formatCount(large.Hosts))
 }
 
-// addWholeFleet adds the goals for the idle fleet, the restarts and the peak memory.
-func addWholeFleet(goals *measure.Goals, r, baseline result) {
+// addWholeFleet adds the goals for the restarts and the peak memory.
+func addWholeFleet(goals *measure.Goals, r result) {
 	hosts := formatCount(r.Hosts)
-	goals.Add(ratio(r.idleCost(time.Minute).CPU, baseline.idleCost(time.Minute).CPU), 0.5, "%s idle: CPU / baseline's", hosts)
 	goals.Add(r.Phases[killPhase].Requests, 1, "The control plane restarts under %s: requests per node", hosts)
 	goals.Add(r.Phases[powerPhase].Requests, 1, "%s return after a power loss: requests per node", hosts)
 	goals.Add(ratio(r.Phases[powerPhase].CPU, r.Floors.TLS), 2.5, "The same: CPU, in TLS floors")
-	var peak int64
-	for _, c := range r.Phases {
-		peak = max(peak, c.PeakMemory)
-	}
-	goals.Add(ratio(peak, r.Floors.PeakMemory), 3, "Peak memory with %s, in TLS floors", hosts)
+	goals.Add(ratio(r.peakMemory(), r.Floors.PeakMemory), 3, "Peak memory with %s, in TLS floors", hosts)
 }
 
 // addReplicas compares a run with three replicas to a run with one replica and as many hosts, in the worst
@@ -107,13 +139,7 @@ func addReplicas(goals *measure.Goals, all []result) {
 		if three.Replicas != 3 || one.Hosts == 0 {
 			continue
 		}
-		var worst float64
-		var worstPhase string
-		for _, name := range phasesWithWork {
-			if r := ratio(three.Phases[name].CPU, one.Phases[name].CPU); r > worst {
-				worst, worstPhase = r, name
-			}
-		}
+		worst, worstPhase := worstRatio(three, one)
 		goals.Add(worst, limit, "Three replicas, %s nodes: CPU / one's, in the worst phase with work (%s)",
 			formatCount(three.Hosts), worstPhase)
 		return

@@ -10,7 +10,6 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -68,41 +67,6 @@ func addResult(file string, r result) ([]result, error) {
 		return all, err
 	}
 	return all, os.WriteFile(file, text, 0o644)
-}
-
-// These match the first line that a run on SQLite prints, and the row of a phase: its name, its duration, its
-// CPU time, and the last size before the number of audit entries, which is what one node has received.
-var (
-	setupLine = regexp.MustCompile(`^(\d+) hosts, one musterd, SQLite`)
-	phaseLine = regexp.MustCompile(`^(\w[\w ]*?) +([\d.]+) +([\d.]+) .* ([\d.]+) ([kM])B +\d+ +-?[\d.]+ [kM]B`)
-)
-
-// loadBaseline reads what this benchmark printed in runs of an earlier commit. It does not use their
-// -results, so that those runs may be stopped after the phases that the goals need. file may be "".
-func loadBaseline(file string) (all []result, err error) {
-	if file == "" {
-		return nil, nil
-	}
-	text, err := os.ReadFile(file)
-	if err != nil {
-		return nil, fmt.Errorf("cannot read the baseline: %w", err)
-	}
-	scaled := func(number string, unit int64) int64 {
-		n, _ := strconv.ParseFloat(number, 64) // the patterns match only digits and points
-		return int64(n*float64(unit) + 0.5)
-	}
-	units := map[string]int64{"k": 1e3, "M": 1e6}
-	for line := range strings.Lines(string(text)) {
-		if m := setupLine.FindStringSubmatch(line); m != nil {
-			all = append(all, result{Hosts: int(scaled(m[1], 1)), Phases: map[string]cost{}})
-		}
-		if m := phaseLine.FindStringSubmatch(line); m != nil && len(all) > 0 {
-			all[len(all)-1].Phases[m[1]] = cost{
-				Time: time.Duration(scaled(m[2], 1e9)), CPU: time.Duration(scaled(m[3], 1e9)), MeanBytes: scaled(m[4], units[m[5]]),
-			}
-		}
-	}
-	return all, nil
 }
 
 // printPhaseTable prints a Markdown table with the CPU seconds of each run's phases, and with the duration

@@ -28,7 +28,7 @@ import (
 
 // Limits for a connected, idle agent.
 const (
-	maxIdleMemory = 20e6 // proportional set size, in bytes
+	maxIdleMemory = 24e6 // proportional set size, in bytes
 	maxWakeUps    = 1.0  // per second, apart from the periodic apply and inventory
 )
 

@@ -5,6 +5,7 @@ package main
 import (
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -19,30 +20,54 @@ var newPackages = strings.Fields("tree jq htop rsync curl wget less nano tmux st
 // maxInstallRatio limits the agent's CPU time for installing newPackages, as a multiple of apt-get's.
 const maxInstallRatio = 1.5
 
-// measureInstall installs newPackages with apt-get and with the agent in turn, each time in a fresh root. It prints
-// their CPU times, and adds the ratio of the medians to the goals.
-func (w workload) measureInstall(out io.Writer, rounds int, all *measure.Goals) error {
+// prepareInstallers writes the configuration with which each tool installs newPackages, and returns the tools.
+func (w workload) prepareInstallers() ([]*tool, error) {
 	declaration := "resources:\n"
 	for _, name := range newPackages {
 		declaration += fmt.Sprintf("  - package: {name: %s, skip_recommended: true}\n", name)
 	}
-	file := filepath.Join(w.dir, "packages.yaml")
-	if err := os.WriteFile(file, []byte(declaration), 0o600); err != nil {
+	const playbook = "- {hosts: all, gather_facts: false, tasks: [apt: {name: [%s], install_recommends: false}]}\n"
+	const manifest = "package { ['%s']: ensure => installed, install_options => ['--no-install-recommends'] }\n"
+	at := func(name string) string { return filepath.Join(w.dir, name) }
+	for name, text := range map[string]string{
+		"packages.yaml": declaration,
+		"playbook.yaml": fmt.Sprintf(playbook, strings.Join(newPackages, ", ")),
+		"packages.pp":   fmt.Sprintf(manifest, strings.Join(newPackages, "', '")),
+	} {
+		if err := os.WriteFile(at(name), []byte(text), 0o600); err != nil {
+			return nil, err
+		}
+	}
+	ansible := strings.Fields("ansible-playbook -i localhost, -c local -e ansible_python_interpreter=/usr/bin/python3")
+	return []*tool{
+		{name: "muster-host", command: []string{hostInRoot, "apply", at("packages.yaml")}},
+		{name: "apt-get", command: slices.Concat(strings.Fields("apt-get -qq -y --no-install-recommends install"), newPackages)},
+		{name: "Ansible", command: append(ansible, at("playbook.yaml"))},
+		{name: "Puppet", command: []string{"puppet", "apply", at("packages.pp")}},
+	}, nil
+}
+
+// measureInstall installs newPackages with each tool in turn, each time in a fresh root. It prints their times, and
+// adds the medians to the goals.
+func (w workload) measureInstall(out io.Writer, rounds int, all *measure.Goals) error {
+	tools, err := w.prepareInstallers()
+	if err != nil {
 		return err
 	}
-	apt := &tool{name: "apt-get", command: slices.Concat(strings.Fields("apt-get -qq -y --no-install-recommends install"), newPackages)}
-	agent := &tool{name: "muster-host", command: []string{hostInRoot, "apply", file}}
 	for range rounds {
-		for _, t := range []*tool{apt, agent} {
+		for _, t := range tools {
 			if err := w.inFreshRoot(t.installPackages); err != nil {
 				return fmt.Errorf("%s: %w", t.name, err)
 			}
 		}
 	}
-	fmt.Fprintf(out, "installing %d packages, CPU s: apt-get %s, muster-host %s\n",
-		len(newPackages), formatSpread(apt.cpu[first]), formatSpread(agent.cpu[first]))
-	ratio := measure.Median(agent.cpu[first]) / measure.Median(apt.cpu[first])
-	all.Add(ratio, maxInstallRatio, "Agent, installing %d packages: CPU / apt-get's", len(newPackages))
+	for _, t := range tools {
+		fmt.Fprintf(out, "installing %d packages with %s: %s s, CPU %s s\n",
+			len(newPackages), t.name, formatSpread(t.wall[first]), formatSpread(t.cpu[first]))
+		all.Add(measure.Median(t.wall[first]), math.Inf(1), "Installing %d packages with %s: seconds", len(newPackages), t.name)
+	}
+	agent, apt := tools[0], tools[1]
+	all.Add(measure.Median(agent.cpu[first])/measure.Median(apt.cpu[first]), maxInstallRatio, "The same: CPU of muster-host / apt-get's")
 	return nil
 }
 

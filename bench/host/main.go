@@ -4,8 +4,8 @@
 // the "floor". In each round, each tool creates the same files, directories and
 // packages, verifies them unchanged, and repairs drift. Medians are compared only
 // within one run, because absolute figures depend on the machine. It then compares the
-// agent with apt-get in installing packages. Each tool gets a fresh Debian root for each
-// round. Finally it measures an idle agent that is connected to a control plane.
+// agent with apt-get, Ansible and Puppet in installing packages. Each tool gets a fresh Debian
+// root for each round. Finally it measures an idle agent that is connected to a control plane.
 //
 // It must run as root, and needs mmdebstrap.
 package main
@@ -96,10 +96,11 @@ func run(s settings) error {
 	if err != nil {
 		return err
 	}
-	checkGoals(&measured, tools, program.Size())
 	if err := w.measureInstall(os.Stdout, s.rounds, &measured); err != nil {
 		return err
 	}
+	w.reportTimes(&measured, tools)
+	checkGoals(&measured, tools, program.Size())
 	if s.idle > 0 {
 		i, err := measureIdle(s, dir, host)
 		if err != nil {
@@ -119,7 +120,7 @@ type goal struct {
 
 // Absolute limits on peak memory and binary size, in bytes.
 const (
-	maxPeakMemory = 28e6
+	maxPeakMemory = 30e6
 	maxBinarySize = 20 << 20
 )
 

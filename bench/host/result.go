@@ -5,6 +5,7 @@ package main
 import (
 	"fmt"
 	"io"
+	"math"
 	"slices"
 	"text/tabwriter"
 	"time"
@@ -41,6 +42,17 @@ func formatSpread(values []float64) string {
 		return "-"
 	}
 	return fmt.Sprintf("%.3f [%.3f–%.3f]", measure.Median(values), slices.Min(values), slices.Max(values))
+}
+
+// reportTimes adds how long each tool takes to create the workload, and to find it unchanged. These figures have no limit.
+func (w workload) reportTimes(all *measure.Goals, tools []*tool) {
+	for _, p := range []phase{first, noChange} {
+		for _, t := range tools {
+			if t.name != "floor" {
+				all.Add(measure.Median(t.wall[p]), math.Inf(1), "%d files with %s, %s: seconds", w.files, t.name, phaseNames[p])
+			}
+		}
+	}
 }
 
 // checkGoals compares the agent with the tools that were measured, and checks the agent's peak

@@ -18,7 +18,7 @@ import (
 // newPackages are downloaded but not installed. The first call needs the network.
 func buildBase() (string, error) {
 	download := `APT_CONFIG="$MMDEBSTRAP_APT_CONFIG" apt-get -qq -y --download-only install ` + strings.Join(newPackages, " ")
-	return testbed.DebianRoot("bookworm", "systemd,ca-certificates,cfengine3,puppet-agent",
+	return testbed.DebianRoot("bookworm", "systemd,ca-certificates,cfengine3,puppet-agent,ansible-core,python3-apt",
 		"--dpkgopt=force-unsafe-io", "--skip=cleanup/apt", "--customize-hook="+download, `--customize-hook=chroot "$1" apt-cache gencaches`)
 }
 
