@@ -85,9 +85,6 @@ func Build(ctx context.Context, o Options) (string, error) {
 	if err := o.checkSources(ctx, logf); err != nil {
 		return "", err
 	}
-	if err := dirowner.MkdirAll(o.Cache, 0o755); err != nil {
-		return "", err
-	}
 	unlock, err := lockCache(ctx, o.Cache, logf)
 	if err != nil {
 		return "", err

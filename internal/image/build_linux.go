@@ -9,11 +9,15 @@ import (
 	"path/filepath"
 	"syscall"
 
+	"muster.internal/internal/sys/dirowner"
 	"muster.internal/internal/sys/flock"
 )
 
-// lockCache locks a cache directory, so that only one build at a time uses it.
+// lockCache creates and locks a cache directory, so that only one build at a time uses it.
 func lockCache(ctx context.Context, dir string, logf func(string, ...any)) (unlock func(), err error) {
+	if err := dirowner.MkdirAll(dir, 0o755); err != nil {
+		return nil, err
+	}
 	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {
 		return nil, err

@@ -13,7 +13,6 @@ import (
 
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/sys/atomicfile"
-	"muster.internal/internal/sys/dirowner"
 )
 
 // loadersRelease is the first Debian release whose ipxe package has arm64 loaders (Debian 12's has none).
@@ -52,9 +51,6 @@ func FetchLoaders(ctx context.Context, o LoaderOptions) ([]string, error) {
 		return nil, err
 	}
 	cache = filepath.Join(cache, "loaders") // a separate directory, because the package lists differ from those of image builds
-	if err := dirowner.MkdirAll(cache, 0o755); err != nil {
-		return nil, err
-	}
 	unlock, err := lockCache(ctx, cache, logf)
 	if err != nil {
 		return nil, err

@@ -6,8 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-
-	"muster.internal/internal/sys/dirowner"
 )
 
 // SignedLoaders holds the paths of Debian's signed UEFI loaders for one architecture.
@@ -38,9 +36,6 @@ func FetchSignedLoaders(ctx context.Context, cache string, from Mirrors, arch st
 		return SignedLoaders{}, err
 	}
 	cache = filepath.Join(cache, "signed-loaders") // a separate directory with its own lock, because Build holds the cache's lock
-	if err := dirowner.MkdirAll(cache, 0o755); err != nil {
-		return SignedLoaders{}, err
-	}
 	unlock, err := lockCache(ctx, cache, logf)
 	if err != nil {
 		return SignedLoaders{}, err
