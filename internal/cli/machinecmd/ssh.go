@@ -143,7 +143,7 @@ func findSSHHosts(ctx context.Context, f cmdutil.Fleet, names []string, o sshOpt
 		if err != nil {
 			return nil, err
 		}
-		if !slices.ContainsFunc(hosts, func(h sshHost) bool { return h.NodeID == n.ID }) {
+		if !slices.ContainsFunc(hosts, func(h sshHost) bool { return h.NodeID == n.ID && h.User == user }) {
 			hosts = append(hosts, sshHost{Name: status.CommandArgument(n.Hostname, n.ID), NodeID: n.ID, User: user})
 		}
 	}

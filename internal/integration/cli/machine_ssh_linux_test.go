@@ -125,6 +125,8 @@ func TestSSHOnManyNodes(t *testing.T) {
 	}{
 		{name: "labels each line", args: "web1 ada@web2", command: `echo $USER; printf last`,
 			want: []string{"web1: root\n", "web2: ada\n", "web2: last\n", "2 nodes: 2 succeeded"}},
+		{name: "runs once for each login", args: "web1 ada@web1 web1", command: `echo $USER`,
+			want: []string{"web1: root\n", "web1: ada\n", ": 2 succeeded"}},
 		// This command ends only once it has started on both nodes.
 		{name: "runs on several at a time", args: "web1 web2", command: `touch $NODE; until [ -e web1 -a -e web2 ]; do sleep 0.05; done`},
 		{name: "a node cannot forge a label", args: "web1 web2", command: `printf '\033[2Jx\rweb9: y'`, want: []string{"web1: x·web9: y\n"}},

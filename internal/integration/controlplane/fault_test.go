@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptrace"
 	"os"
 	"os/exec"
 	"regexp"
@@ -156,7 +157,14 @@ func TestShutdownEndsLongPolls(t *testing.T) {
 	const pollTimeout = time.Minute
 	began := time.Now()
 	var poll sync.WaitGroup
-	poll.Go(func() { _, _ = p.Booter.Feed(t.Context(), "b1", feed.Seq+1000, pollTimeout) }) // it may end with or without an error
+	sent, markSent := context.WithCancel(t.Context())
+	traced := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{WroteRequest: func(httptrace.WroteRequestInfo) { markSent() }})
+	poll.Go(func() { _, _ = p.Booter.Feed(traced, "b1", feed.Seq+1000, pollTimeout) }) // it may end with or without an error
+	testbed.WaitFor(t, "the poll to be sent", func() bool { return sent.Err() != nil })
+	// The server reads a connection's requests in order, so it has the poll once it has answered a later request.
+	_, err = p.Booter.Version(t.Context())
+	expect.NoError(t, "Version", err)
+
 	expect.NoError(t, "Close", p.Control.Close())
 	poll.Wait()
 	if took := time.Since(began); took >= pollTimeout {
