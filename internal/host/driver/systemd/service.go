@@ -2,6 +2,7 @@
 package systemd
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -289,7 +290,7 @@ func (s *Driver) countsAsRunning(u *unit) bool {
 
 // Read returns whether a service is enabled and running, and why it failed, if it did. It returns nil if
 // the unit does not exist and is not blocked, that is, has no drop-in file from the agent that keeps it from
-// starting.
+// starting. But a unit that does not exist is as declared if it should be neither enabled nor running.
 func (s *Driver) Read(name string) (resource.State, error) {
 	u, err := s.readUnit(name)
 	if err != nil {
@@ -297,6 +298,9 @@ func (s *Driver) Read(name string) (resource.State, error) {
 	}
 	blocked := isBlocked(name)
 	if u == nil && !blocked {
+		if s.isDeclaredOff(name) {
+			return resource.State{resource.FieldEnabled: resource.No, resource.FieldRunning: resource.No}, nil
+		}
 		return nil, nil
 	}
 	state := resource.State{}
@@ -329,6 +333,15 @@ func (s *Driver) Read(name string) (resource.State, error) {
 		state[resource.FieldFailure] = u.failure()
 	}
 	return state, nil
+}
+
+// isDeclaredOff reports whether the named unit is declared as neither enabled nor running.
+func (s *Driver) isDeclaredOff(name string) bool {
+	isFalse := func(b *bool) bool { return b != nil && !*b }
+	return slices.ContainsFunc(s.declared, func(r resource.Resource) bool {
+		isNamed := r.Service != nil && r.Service.Name == name
+		return isNamed && isFalse(r.Service.Enabled) && isFalse(r.Service.Running)
+	})
 }
 
 // Put makes a service match its declaration.
@@ -387,56 +400,73 @@ func (s *Driver) Stop(name string) error {
 
 // Halt stops a service without disabling it.
 func (s *Driver) Halt(name string) error {
-	u, err := s.readUnit(name)
+	u, err := s.readFreshUnit(name)
+	if errors.Is(err, errNoUnit) {
+		return nil
+	}
 	if err != nil {
 		return err
 	}
-	if u == nil {
-		return nil
-	}
-	return s.setState(name, u.isEnabled(), false)
+	return s.stop(u)
 }
 
-// setState enables or disables a unit, and starts or stops it, skipping what is already as requested.
+// setState enables or disables a unit, and starts or stops it, skipping what is already as requested. A unit
+// that should not run is stopped even if it cannot be enabled or disabled, as when its file is gone.
 func (s *Driver) setState(name string, enabled, running bool) error {
 	u, err := s.readFreshUnit(name)
+	if errors.Is(err, errNoUnit) && !enabled && !running {
+		return nil
+	}
 	if err != nil {
 		return err
 	}
 	name = u.id // the given name may be an alias, which disabling the unit deletes
 	if enabled || running {
-		if err := u.checkUsable(name); err != nil {
-			return err
-		}
+		err = u.checkUsable(name)
 	}
-	if enabled != u.isEnabled() {
-		if err := s.setEnabled(name, enabled, u); err != nil {
-			return err
-		}
+	if err != nil && !running {
+		err = fmt.Errorf(`%w; to stop it without enabling it, also declare "enabled": false`, err)
 	}
-	switch {
-	case running && !u.isRunning():
-		if holder := s.socketHolder(u); holder != nil {
-			return fmt.Errorf("systemd cannot start %s while %s is running; stop that first", name, holder.id)
-		}
-		return s.start(u)
-	case !running && (u.hasProcesses() || u.hasJob):
-		if err := s.runJob(name, "stop", s.bus.StopUnitContext); err != nil {
-			return err
-		}
-		s.awaitExit(u)
-		// If u is a socket, also stop a service that runs only because the socket has started it. That
-		// service would keep the port open.
-		if holder := s.socketHolder(u); holder != nil && !holder.isEnabled() && s.declarationOf(holder) == nil {
-			s.Remarks.Add(name, "%s, which it had started, is stopped with it", holder.id)
-			return s.runJob(holder.id, "stop", s.bus.StopUnitContext)
-		}
+	if err == nil && enabled != u.isEnabled() {
+		err = s.setEnabled(name, enabled, u)
+	}
+	if !running {
+		return cmp.Or(s.stop(u), err)
+	}
+	if err != nil {
+		return err
+	}
+	if u.isRunning() {
+		return nil
+	}
+	if holder := s.socketHolder(u); holder != nil {
+		return fmt.Errorf("systemd cannot start %s while %s is running; stop that first", name, holder.id)
+	}
+	return s.start(u)
+}
+
+// stop stops a unit, unless it has neither processes nor a queued job.
+func (s *Driver) stop(u *unit) error {
+	if !u.hasProcesses() && !u.hasJob {
+		return nil
+	}
+	if err := s.runJob(u.id, "stop", s.bus.StopUnitContext); err != nil {
+		return err
+	}
+	s.awaitExit(u)
+	// If u is a socket, also stop a service that runs only because the socket has started it. That
+	// service would keep the port open.
+	if holder := s.socketHolder(u); holder != nil && !holder.isEnabled() && s.declarationOf(holder) == nil {
+		s.Remarks.Add(u.id, "%s, which it had started, is stopped with it", holder.id)
+		return s.runJob(holder.id, "stop", s.bus.StopUnitContext)
 	}
 	return nil
 }
 
+var errNoUnit = errors.New("this machine has no unit")
+
 // readFreshUnit returns a unit as currently defined on disk, and makes systemd reload its unit files first
-// if they may have changed. A missing unit is an error.
+// if they may have changed. It returns errNoUnit for a unit that has neither a file nor a process.
 func (s *Driver) readFreshUnit(name string) (*unit, error) {
 	u, err := s.readUnit(name)
 	if err != nil {
@@ -452,7 +482,7 @@ func (s *Driver) readFreshUnit(name string) (*unit, error) {
 		return nil, err
 	}
 	if u == nil {
-		return nil, fmt.Errorf("this machine has no unit %s; declare its package or unit file before the service", name)
+		return nil, fmt.Errorf("%w %s; declare its package or unit file before the service", errNoUnit, name)
 	}
 	return u, nil
 }

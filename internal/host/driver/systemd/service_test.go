@@ -53,6 +53,7 @@ func TestServicesInside(t *testing.T) {
 	t.Run("suspend", func(t *testing.T) { testSuspendedUnits(t, s) })
 	t.Run("leftovers", func(t *testing.T) { testLeftovers(t, s) })
 	t.Run("links", func(t *testing.T) { testLinkedUnit(t, s) })
+	t.Run("unit file is gone", func(t *testing.T) { testUnitWithoutFile(t, s) })
 	t.Run("survey", testSurvey)
 	t.Run("crash loop", func(t *testing.T) { testCrashLoop(t, s) })
 }
@@ -164,6 +165,37 @@ func changedUnit(t *testing.T, s *Driver) {
 	})
 	declare(t, s, "b.service", isDisabled, isStopped)
 	expect.NoError(t, "Remove", os.Remove("/etc/systemd/system/b.service"))
+}
+
+// Each way to stop a service works after its unit file has been deleted. Only enabling it fails.
+func testUnitWithoutFile(t *testing.T, s *Driver) {
+	const name = "gone.service"
+	off := &resource.Service{Name: name, Enabled: new(false), Running: new(false)}
+	s.Expect(&resource.Declaration{Resources: []resource.Resource{{Service: off}}})
+	defer s.Expect(&resource.Declaration{})
+	for way, c := range map[string]struct {
+		stop    func() error
+		wantErr string
+	}{
+		"Stop":                   {stop: func() error { return s.Stop(name) }},
+		"Halt":                   {stop: func() error { return s.Halt(name) }},
+		"Put of a disabled unit": {stop: func() error { return s.Put(off) }},
+		"Put of an enabled unit": {
+			stop:    func() error { return s.Put(&resource.Service{Name: name, Running: new(false)}) },
+			wantErr: "cannot use the unit file",
+		},
+	} {
+		writeUnit(t, name, "[Service]\nExecStart="+trap+installSection)
+		declare(t, s, name, isEnabled, isRunning)
+		expect.NoError(t, "Remove", os.Remove(UnitDir+"/"+name))
+		if c.wantErr == "" {
+			expect.NoError(t, way, c.stop())
+		} else {
+			expect.Error(t, way, c.stop(), c.wantErr)
+		}
+		expect.Equal(t, "whether it runs after "+way, readService(t, s, name)[resource.FieldRunning], resource.No)
+	}
+	declare(t, s, name, isDisabled, isStopped)
 }
 
 func refusedUnits(t *testing.T, s *Driver) {
