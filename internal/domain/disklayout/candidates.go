@@ -56,6 +56,8 @@ func usableDisks(
 			reason = "not selected"
 		case d.Remote && !selected[d.Path]:
 			reason = "it is on a storage network, where other machines may use it; to use it, select it (--disks)"
+		case d.USB && !selected[d.Path]:
+			reason = "it is attached by USB; to use it, select it (--disks)"
 		}
 		if reason != "" {
 			unused = append(unused, api.UnusedDisk{Disk: d.Disk, Reason: reason})

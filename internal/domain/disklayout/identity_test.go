@@ -286,11 +286,15 @@ func TestRealizeAvoidsUnsuitableDisks(t *testing.T) {
 	sda := withWWN("sda", "", "A")
 	emmc := api.Disk{Path: "/dev/mmcblk0", Serial: "1234abcd", Size: 64e9, SSD: true, Transport: "MMC"}
 	volume := changed(withWWN("sdb", "", "B"), func(d *api.Disk) { d.Remote = true })
+	usb := changed(withWWN("sdb", "", "B"), func(d *api.Disk) { d.USB = true })
 	for _, tt := range []choiceCase{
 		{name: "only a tiny disk", disks: []api.Disk{disk("/dev/sda", "A", 1e6)}, wantErr: "is left out: too small"},
 		{name: "eMMC alone", disks: []api.Disk{emmc}, want: "mmcblk0"},
 		{name: "eMMC is not a log", disks: []api.Disk{emmc, sda}, want: "sda; unused mmcblk0"},
 		{name: "eMMC when selected", disks: []api.Disk{emmc, sda}, request: selecting("1234abcd"), want: "mmcblk0; unused sda"},
+		{name: "USB disk beside a disk", disks: []api.Disk{sda, usb}, want: "sda; unused sdb"},
+		{name: "USB disk alone", disks: []api.Disk{usb}, wantErr: "is left out: it is attached by USB"},
+		{name: "USB disk when selected", disks: []api.Disk{sda, usb}, request: selecting("B"), want: "sdb; unused sda"},
 		{name: "network volume beside a disk", disks: []api.Disk{sda, volume}, want: "sda; unused sdb"},
 		{name: "network volume alone", disks: []api.Disk{volume}, wantErr: "is left out: it is on a storage network"},
 		{name: "network volume when selected", disks: []api.Disk{sda, volume}, request: selecting("B"), want: "sdb; unused sda"},
