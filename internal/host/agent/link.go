@@ -143,7 +143,8 @@ func (n *node) loadState() {
 	if n.state.CutOff != "" {
 		n.Log("not applying declarations: " + n.state.CutOff)
 	}
-	if n.ledgerLost && n.state.Declaration != nil {
+	// An empty ledger counts as lost, but is no surprise on a node without resources.
+	if d := n.state.Declaration; n.ledgerLost && d != nil && len(d.Resources) > 0 {
 		n.Log(ErrLost.Error())
 	}
 }
