@@ -70,6 +70,8 @@ serialize_assembly() {
 		serialize_initramfs_tools
 	elif command -v dracut >/dev/null; then
 		serialize_dracut
+	else
+		false
 	fi
 }
 
