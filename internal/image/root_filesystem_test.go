@@ -130,7 +130,7 @@ var checksInsideRoot = []string{
 	`[ -s /etc/ssh/keys/ssh_host_ed25519_key ]`,
 	`[ -z "$$(find /etc/ssh -maxdepth 1 -type f -name "*_key")" ]`,
 	`sshd -t -f /dev/null`,
-	`! command -v perl5.36`,
+	`if dpkg -s perl; then exit 1; fi`, // only perl-base is needed
 	`systemctl --failed --no-legend`,
 	`[ -z "$$(systemctl --failed --no-legend)" ]`,
 	`apt-get check`,
