@@ -195,6 +195,23 @@ func TestApplyShowsNoSecret(t *testing.T) {
 	}
 }
 
+// A tool that fails may print a secret of any file in the declaration.
+func TestFailedToolShowsNoSecret(t *testing.T) {
+	for tool, failing := range map[string]string{
+		"validator": `{file: {path: DIR/main, content: a, validate: [/bin/sh, -c, "cat DIR/key; exit 1", "%s"], OWNED}}`,
+		"action":    `{action: {name: show, command: [/bin/sh, -c, "cat DIR/key; exit 1"], unless: [/bin/false]}}`,
+	} {
+		t.Run(tool, func(t *testing.T) {
+			host := newTestHost(t)
+			declaration := `resources: [{file: {path: DIR/key, content: "hunter2  hunter3", secret: true, OWNED}}, ` + failing + "]"
+			for _, result := range []commandResult{host.apply(declaration), host.run("briefing")} {
+				result.expectExit(exitFailed, "[secret]")
+				result.expectNotInOutput("hunter")
+			}
+		})
+	}
+}
+
 func TestApplyBadInput(t *testing.T) {
 	host := newTestHost(t)
 	host.run("apply").expectExactly(exitUsage, "muster-host apply: missing FILE\n")

@@ -184,13 +184,13 @@ func (m *monitor) btrfsDisks() (paths []string) {
 
 // describeScrubs adds the scrub status of the data disks to a profile. It also remembers the error
 // counters of those disks and of the pool, which are reported with the disks' health.
-func (n *linuxNode) describeScrubs(profile *inventory.Profile) {
+func (n *linuxNode) describeScrubs(profile *inventory.Profile, dataDisks map[string]*inventory.Pool) {
 	n.disks.fileSystems = nil
 	if profile.Pool != nil {
 		n.disks.fileSystems = append(n.disks.fileSystems, profile.Pool)
 	}
 	profile.DiskScrubs = map[string]api.Scrub{}
-	for mountPoint, status := range n.scrubber.DataDiskStatus() {
+	for mountPoint, status := range dataDisks {
 		n.disks.fileSystems = append(n.disks.fileSystems, status)
 		profile.DiskScrubs[mountPoint] = status.Scrub
 	}

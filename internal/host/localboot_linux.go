@@ -14,7 +14,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/efiboot"
 	"muster.internal/internal/host/erasejob"
@@ -209,13 +208,13 @@ type efiUpdater struct {
 	stop   func() // nil unless the updater is running
 }
 
-// localBootStatus returns the state of the EFI partitions on the disks of the pool p, for the inventory. The
+// localBootStatus returns the state of the EFI partitions on the pool's disks, for the inventory. The
 // result is empty before their first update, and nil if the node has no such partitions.
-func (n *linuxNode) localBootStatus(p *inventory.Pool) *api.LocalBoot {
+func (n *linuxNode) localBootStatus(hasBootDisks bool) *api.LocalBoot {
 	if status := n.efiUpdater.status.Load(); status != nil {
 		return status
 	}
-	if n.image == "" || !n.e.linuxMachine().HasBootDisks(p) {
+	if !hasBootDisks {
 		return nil
 	}
 	return &api.LocalBoot{}

@@ -27,6 +27,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/erasejob"
+	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/host/proxy"
 	"muster.internal/internal/sys/logrepeat"
 )
@@ -96,6 +97,7 @@ type env struct {
 	machine  system
 	output   string            // json or text
 	repeats  logrepeat.Limiter // suppresses repeated messages in logLimited
+	secrets  logstream.Masker  // of the declarations that this process has seen
 	standing erasejob.Standing // whether the control plane still accepts this machine's credential
 }
 
@@ -132,8 +134,9 @@ func runCommandOn(ctx context.Context, openMachine func(*slog.Logger) system, ar
 		fmt.Fprintf(errOut, "muster-host: unknown command %q%s; run `muster-host help` for a list\n", args[0], suggestCommand(args[0]))
 		return exitUsage
 	}
-	log := slog.New(logrepeat.NewHandler(slog.NewTextHandler(errOut, &slog.HandlerOptions{Level: slog.LevelInfo})))
-	e := &env{args: args[1:], in: in, out: out, err: errOut, machine: openMachine(log)}
+	e := &env{args: args[1:], in: in, out: out, err: errOut}
+	options := &slog.HandlerOptions{Level: slog.LevelInfo, ReplaceAttr: e.maskAttribute}
+	e.machine = openMachine(slog.New(logrepeat.NewHandler(slog.NewTextHandler(errOut, options))))
 	err := command(ctx, e)
 	var status exitStatus
 	switch {
@@ -234,7 +237,18 @@ func (e *env) print(v any, text func(io.Writer)) error {
 
 // logf prints a progress message.
 func (e *env) logf(format string, args ...any) {
-	fmt.Fprintf(e.out, "muster-host: "+format+"\n", args...)
+	fmt.Fprintln(e.out, "muster-host: "+e.secrets.Text(fmt.Sprintf(format, args...)))
+}
+
+// maskAttribute hides secrets in the message, the texts and the errors of a structured log record.
+func (e *env) maskAttribute(_ []string, a slog.Attr) slog.Attr {
+	switch value := a.Value.Any().(type) {
+	case string:
+		return slog.String(a.Key, e.secrets.Text(value))
+	case error:
+		return slog.String(a.Key, e.secrets.Text(value.Error()))
+	}
+	return a
 }
 
 // logLimited prints a message of the running agent. If the same text keeps recurring, it prints a count of

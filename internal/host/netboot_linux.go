@@ -26,8 +26,10 @@ import (
 	"muster.internal/internal/host/initrd"
 	"muster.internal/internal/host/linux"
 	"muster.internal/internal/host/mdraid"
+	"muster.internal/internal/host/tool"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/sys/stall"
 )
 
 // runInit runs as PID 1. It prepares the machine and supervises the agent. Once the
@@ -327,6 +329,8 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 			if reply, isAnswered := steps.Handle(m); isAnswered {
 				return reply
 			}
+			ctx, stopWatching := watchSetupDisks(ctx, machine.System, m)
+			defer stopWatching()
 			return runScript(ctx, e.out, m, func(p setup.Progress) error { return bus.Progress(m.ID, p) })
 		},
 	}
@@ -351,7 +355,7 @@ func saveBootKey(m *linux.Machine, private []byte) error {
 
 // runScript runs a script that the booter has sent, as the stock SmartOS agent does: from a
 // file, with only the message's environment. The output of a setup is also shown on the
-// console.
+// console. If ctx ends because a disk hangs, the reply reports that as the setup's failure.
 func runScript(ctx context.Context, console io.Writer, m busclient.Message, report func(setup.Progress) error) busclient.Reply {
 	failed := func(err error) busclient.Reply {
 		return busclient.Reply{ExitStatus: 1, Stderr: "muster-host: cannot run the script: " + err.Error() + "\n"}
@@ -365,7 +369,8 @@ func runScript(ctx context.Context, console io.Writer, m busclient.Message, repo
 	if err := os.WriteFile(file, []byte(m.Script), 0o700); err != nil {
 		return failed(err)
 	}
-	cmd := exec.CommandContext(ctx, file)
+	cmd := tool.Command(ctx, []string{file}, nil)
+	cmd.Env = nil // the agent's own, unless the message has one
 	if m.Env != nil {
 		cmd.Env = []string{}
 		for k, v := range m.Env {
@@ -383,13 +388,16 @@ func runScript(ctx context.Context, console io.Writer, m busclient.Message, repo
 		cmd.Stderr = io.MultiWriter(cmd.Stderr, progress.newWriter())
 		defer progress.flush()
 	}
-	// Do not wait indefinitely for a background process of the script that keeps the output pipes open.
-	cmd.WaitDelay = 5 * time.Second
 	err = cmd.Run()
 
 	reply := busclient.Reply{Stdout: stdout.String(), Stderr: stderr.String()}
 	var exit *exec.ExitError
-	switch {
+	switch cause := context.Cause(ctx); {
+	case err != nil && errors.Is(cause, stall.ErrNoAnswer):
+		line := setup.FailureLine(cause.Error())
+		fmt.Fprintln(console, line)
+		reply.ExitStatus = 1
+		reply.Stdout += "\n" + line + "\n"
 	case errors.As(err, &exit) && exit.ExitCode() >= 0:
 		reply.ExitStatus = exit.ExitCode()
 	case err != nil && !errors.Is(err, exec.ErrWaitDelay):

@@ -41,8 +41,8 @@ type serviceWatch struct {
 	dueAt      time.Duration          // time since boot of the next reading
 	interfaces []api.NetworkInterface // as last reported
 
-	oldKernels packages.OldKernels
-	oldRoots   *[]string // nil until they have been read; only a boot adds one
+	oldKernels  packages.OldKernels
+	hasOldRoots bool // their reading has begun; only a boot adds one
 }
 
 // readInterfaces returns the result of survey, or the last reported interfaces if that fails. The kernel interrupts
@@ -59,6 +59,9 @@ func (w *serviceWatch) readInterfaces(survey func() ([]api.NetworkInterface, err
 // Services returns a new report of the node's units, interfaces and leftovers, or nil if none is due.
 func (n *linuxNode) Services() *api.Services {
 	up := uptime()
+	if n.oldRoots.update() {
+		n.services.dueAt = 0
+	}
 	interfaces, err := n.services.readInterfaces(new(network.Host).Survey)
 	if up < n.services.dueAt && reflect.DeepEqual(interfaces, n.services.interfaces) {
 		return nil

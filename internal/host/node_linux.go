@@ -24,6 +24,7 @@ import (
 	"muster.internal/internal/host/state"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/sys/stall"
 )
 
 // runNode runs a node that has the state directory dir and receives declarations from the control plane.
@@ -95,6 +96,7 @@ type linuxNode struct {
 	subsystems
 	inventory inventoryState
 	services  serviceWatch
+	oldRoots  oldRootList
 	contact   nodeclient.Contact
 
 	ctx            context.Context
@@ -228,7 +230,7 @@ func (n *linuxNode) Load() (h agent.PersistedState, err error) {
 		return agent.PersistedState{}, nil
 	}
 	if h.Delivered != nil {
-		n.logs.MaskSecrets(h.Delivered) // a reverted part is no longer applied, but its workloads' logs remain
+		n.logs.Secrets.Add(h.Delivered) // a reverted part is no longer applied, but its workloads' logs remain
 	}
 	return h, err
 }
@@ -315,9 +317,10 @@ func (n *linuxNode) WouldChange(d *resource.Declaration) bool {
 }
 
 // Updated reports whether the executable was replaced since the agent started. It always returns false
-// unless a supervisor would restart the agent.
+// unless a supervisor would restart the agent. It also does so while something hangs, because a process cannot
+// exit while one of its threads waits for a disk, and the node would be left without an agent.
 func (n *linuxNode) Updated() bool {
-	if n.program == nil {
+	if n.program == nil || len(stall.List()) > 0 {
 		return false
 	}
 	installed, err := ownProgram()

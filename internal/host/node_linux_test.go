@@ -67,6 +67,27 @@ func TestLinkAppliesDeclarationAndDescribesNode(t *testing.T) {
 	}
 }
 
+// An inventory runs zpool, which does not exit. The agent still receives and applies declarations.
+func TestHangingPoolToolHoldsNoDeclaration(t *testing.T) {
+	plane, host := newLinkPlane(t), newTestHost(t)
+	t.Setenv("PATH", host.dir+":"+os.Getenv("PATH"))
+	running := host.startWithMotd(plane)
+	plane.waitUntil("the first profile is sent", func() bool { return len(plane.profile.Profile) > 0 })
+
+	const script = "#!/bin/sh\n: >\"$0.started\"\nwhile [ -e \"$0\" ]; do sleep 0.1; done\nexit 1\n"
+	expect.NoError(t, "WriteFile", os.WriteFile(host.path("zpool"), []byte(script), 0o755))
+	plane.send(api.CommandReportNow)
+	running.waitUntil(t, "zpool has started", func() bool {
+		_, err := os.Stat(host.path("zpool.started"))
+		return err == nil
+	})
+	plane.declare(host, 2, motdDeclaration("two"))
+	plane.awaitReport(2, "declaration", resource.OutcomeChanged)
+
+	expect.NoError(t, "Remove", os.Remove(host.path("zpool")))
+	plane.expectStopsCleanly(running)
+}
+
 // expectStopsCleanly stops the agent and the control plane. It checks that the agent never printed its
 // API key, and that it authenticated each request properly.
 func (p *linkPlane) expectStopsCleanly(r *process) {

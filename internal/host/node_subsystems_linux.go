@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -21,6 +22,7 @@ import (
 	"muster.internal/internal/host/quorumpeer"
 	"muster.internal/internal/host/storage"
 	"muster.internal/internal/host/vm"
+	"muster.internal/internal/sys/stall"
 )
 
 // subsystems holds the parts of a node that work concurrently with the agent's main loop.
@@ -57,6 +59,15 @@ func runInBackground(ctx context.Context, run func(context.Context)) (stop func(
 	return nodeclient.SystemClock{}.Go(ctx, run)
 }
 
+// storageStopTimeout is how long an agent that is stopping waits for a subsystem that uses disks.
+const storageStopTimeout = 30 * time.Second
+
+// stopWithinLimit is nodeclient.Background for a subsystem that may be waiting for a disk that hangs. Its
+// work survives a power cut, so it can also be abandoned.
+func stopWithinLimit(name string, stop func()) nodeclient.Subsystem {
+	return nodeclient.Background(func() { _ = stall.Do(storageStopTimeout, name, stop) })
+}
+
 // startSubsystems starts the parts of the agent that run beside its main loop. The client tells them of each
 // apply and poll in the order of the result, and stops them in the reverse order.
 func (n *linuxNode) startSubsystems() []nodeclient.Subsystem {
@@ -70,6 +81,7 @@ func (n *linuxNode) startSubsystems() []nodeclient.Subsystem {
 		Wake:         func() { n.monitor.updates.Wake() },
 	})
 	n.logs = logstream.NewServer(ctx, driver.LogSources)
+	n.logs.Secrets = &n.e.secrets
 	n.logs.Console = vm.Console
 	n.logs.Causes = driver.FailedRequirements
 	n.monitor = newMonitor(n.boot, monitoredMachine{
@@ -89,9 +101,9 @@ func (n *linuxNode) startSubsystems() []nodeclient.Subsystem {
 		nodeclient.Background(n.monitor.run(ctx)),
 		nodeclient.Background(n.monitor.tasks.start(ctx)),
 		nodeclient.Background(n.monitor.warnings.start(ctx, n.logs)),
-		nodeclient.Background(n.startScrubber()),
-		nodeclient.Background(runInBackground(ctx, n.watchMirror)),
-		nodeclient.Background(n.stopEFIUpdater),
+		stopWithinLimit("the scrub", n.startScrubber()),
+		stopWithinLimit("the mirror", runInBackground(ctx, n.watchMirror)),
+		stopWithinLimit("the update of the EFI partitions", n.stopEFIUpdater),
 		nodeclient.BurnIn(burnjob.NewRunner(ctx, n.e.burnInTools(), n.Log)),
 		nodeclient.Erasures(n.erasures),
 		nodeclient.Orders(n.orders),

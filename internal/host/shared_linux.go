@@ -102,6 +102,6 @@ func (n *linuxNode) ApplyShared(d *resource.Declaration, name string) error {
 		if _, has := w.Names[name]; !has {
 			return errors.New("the saved copy is lost")
 		}
-		return agent.ApplyShared(w, name, nil, s.ledger)
+		return n.e.secrets.Error(agent.ApplyShared(w, name, nil, s.ledger))
 	})
 }

@@ -110,7 +110,8 @@ func (s *store) loadState() (h agent.PersistedState, err error) {
 }
 
 // apply applies the declaration in w to this machine, and saves the report unless w is a dry run. It first
-// fills in the fields of w that come from the state directory or from the machine.
+// fills in the fields of w that come from the state directory or from the machine. The report and the error
+// contain no secrets.
 func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 	defer quiet.Suspend()()
 	var drivers agent.Resources // the running agent's jobs have their own
@@ -147,7 +148,9 @@ func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 	}
 	w.Declaration = e.linuxMachine().DataDisks.GuardContainers(w.Declaration, s.ledger.Get)
 
+	e.secrets.Add(w.Declaration)
 	r, err := agent.Apply(w, drivers, s.ledger)
+	r, err = e.secrets.Report(r), e.secrets.Error(err)
 	if err != nil {
 		return r, err
 	}

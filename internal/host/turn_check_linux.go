@@ -119,10 +119,27 @@ func (n *linuxNode) packageDriver() *packages.Driver {
 // findLeftovers returns the node's old kernels and root file systems.
 func (n *linuxNode) findLeftovers() api.Leftovers {
 	w := &n.services
-	if w.oldRoots == nil {
-		w.oldRoots = new(n.findOldRoots())
+	if !w.hasOldRoots && n.oldRoots.reader.isIdle() {
+		w.hasOldRoots = true
+		n.oldRoots.reader.start(errandPatience, n.findOldRoots, n.monitor.updates.Wake)
+		n.oldRoots.update()
 	}
-	return api.Leftovers{Kernels: w.oldKernels.Packages(n.packageDriver()), Roots: *w.oldRoots}
+	return api.Leftovers{Kernels: w.oldKernels.Packages(n.packageDriver()), Roots: n.oldRoots.names}
+}
+
+// An oldRootList holds the latest result of findOldRoots, which reads the pool.
+type oldRootList struct {
+	reader errand[[]string]
+	names  []string
+}
+
+// update takes over the result of a reading that has ended, and reports whether there was one.
+func (l *oldRootList) update() bool {
+	names, hasEnded := l.reader.take()
+	if hasEnded {
+		l.names = names
+	}
+	return hasEnded
 }
 
 // runningRoot returns the name of the root file system that the machine has booted, or "" if it is not of an image.

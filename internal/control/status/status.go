@@ -329,6 +329,7 @@ func nodeFacts(n *planning.FleetNode, disconnected bool, load *api.Load) status.
 		Capacity:        planning.NodeCapacity(n),
 		Disks:           n.Disks,
 		DiskScrubs:      n.System.DiskScrubs,
+		Unresponsive:    n.System.Unresponsive,
 		DeliveryFailure: n.DeliveryFailure,
 		BootSource:      status.BootSourceOf(n.Link, n.System.LocalBoot),
 		LocalBoot:       n.System.LocalBoot,

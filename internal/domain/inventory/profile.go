@@ -35,4 +35,9 @@ type Profile struct {
 	// LocalBoot is the state of the EFI partitions from which the machine can boot without the network.
 	// It is nil if the disks of the storage pool have no such partitions.
 	LocalBoot *api.LocalBoot `json:"local_boot,omitempty"`
+	// Unresponsive names what the agent has stopped waiting for and still hangs, such as "the disk /dev/sda".
+	Unresponsive []string `json:"unresponsive,omitempty"`
 }
+
+// MaxUnresponsive limits the length of Profile.Unresponsive.
+const MaxUnresponsive = 8

@@ -68,6 +68,7 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 		f.checkWaits(&l, &s.node, v)
 		f.checkCanBoot(&l, s)
 		f.checkBMCAccount(&l, s, v)
+		f.checkUnresponsive(&l, s, v)
 		l.checkNames(s, v)
 	}
 	f.checkConditions(&l, s, v)

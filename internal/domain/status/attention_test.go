@@ -238,6 +238,20 @@ func TestAttention(t *testing.T) {
 			}},
 		},
 		{
+			name: "storage hangs",
+			change: func(f *Fleet, _ *Records) {
+				facts := f.Nodes["n1"]
+				facts.Unresponsive = []string{"the disk /dev/sdb", "the storage pool"}
+				f.Nodes["n1"] = facts
+			},
+			want: []shownItem{{
+				kind: "hardware_warning", object: "node n1", machine: "m001-id",
+				text: "node web01: its agent gets no answer from the disk /dev/sdb, the storage pool; " +
+					"look in the kernel's log for the disk or mount that hangs, and repair or remove it",
+				command: "muster machine ssh web01",
+			}},
+		},
+		{
 			name: "scrubs of data disks are overdue",
 			change: func(f *Fleet, _ *Records) {
 				late, facts := api.Scrub{DueAt: now.AddDate(0, -1, 0), Running: true}, f.Nodes["n1"]

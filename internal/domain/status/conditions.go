@@ -3,6 +3,7 @@ package status
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/condition"
@@ -31,6 +32,19 @@ func (f *fleetFacts) checkBMCAccount(l *itemList, s *server, v *api.MachineView)
 	}
 	node, name := hardwareSubject(s, v)
 	l.add(api.AttentionHardwareWarning, node, message, "machine power status "+name)
+}
+
+// checkUnresponsive adds an item for a node on which a disk, a pool, a file system or a program hangs.
+func (f *fleetFacts) checkUnresponsive(l *itemList, s *server, v *api.MachineView) {
+	facts := f.Nodes[v.NodeID]
+	if len(facts.Unresponsive) == 0 || facts.Unreachable {
+		return
+	}
+	const maxLength = 400
+	names := condition.CleanText(strings.Join(facts.Unresponsive, ", "), maxLength)
+	node, name := hardwareSubject(s, v)
+	message := "its agent gets no answer from " + names + "; look in the kernel's log for the disk or mount that hangs, and repair or remove it"
+	l.add(api.AttentionHardwareWarning, node, message, "machine ssh "+name)
 }
 
 // checkConditions adds one attention item that covers all unacknowledged conditions of a server's hardware.

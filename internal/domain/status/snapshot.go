@@ -101,6 +101,7 @@ type NodeFacts struct {
 	Capacity        module.Capacity
 	Disks           []api.NodeDisk
 	DiskScrubs      map[string]api.Scrub // see inventory.Profile
+	Unresponsive    []string             // see inventory.Profile
 	DeliveryFailure *api.DeliveryFailure
 	// QuorumObstacle says why the node, which needs a trust quorum, is assigned to none. It is otherwise empty.
 	QuorumObstacle string

@@ -13,7 +13,7 @@ import (
 
 // Resources reads and changes the resources of a machine. Each call performs one change
 // or one read. An interrupted change must leave either the old state or the new one,
-// never a mix. Errors are shown to operators and must not contain secrets.
+// never a mix. Errors are shown to operators, after the caller of Apply has masked the secrets in them.
 type Resources interface {
 	// Read returns the current state of ref, or nil if it does not exist. It is never
 	// called for an action, the kind of resource that runs a command.

@@ -13,6 +13,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/sys/atomicfile"
+	"muster.internal/internal/sys/stall"
 )
 
 const (
@@ -39,6 +40,8 @@ const (
 	// deadline is how long after a boot cloud-init may still be running.
 	deadline  = 30 * time.Minute
 	maxErrors = 8
+
+	flushTimeout = 30 * time.Second
 )
 
 // flushDisks is replaced by tests.
@@ -81,7 +84,10 @@ func Result(root string) *api.FirstBoot {
 	b.CloudInit, b.Errors = api.CloudInitFailed, history.problems(hasRestarted)
 	b.Errors = b.Errors[:min(len(b.Errors), maxErrors)]
 	if len(b.Errors) == 0 {
-		flushDisks() // otherwise a power cut could undo what is reported as done
+		// Without the flush, a power cut could undo what is reported as done.
+		if err := stall.Do(flushTimeout, "a disk with unwritten data", flushDisks); err != nil {
+			return &api.FirstBoot{CloudInit: api.CloudInitRunning} // the next call tries again
+		}
 		b.CloudInit = api.CloudInitDone
 	}
 	if text, err := json.Marshal(b); err == nil {

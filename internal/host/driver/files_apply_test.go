@@ -349,16 +349,6 @@ func TestFailedValidationDoesNotShowSecret(t *testing.T) {
 	h.expect("a 644 0:0 good")
 }
 
-// A validator also reads the files that its file includes, and viewers can read the report.
-func TestFailedValidationDoesNotShowSecretOfAnotherFile(t *testing.T) {
-	h := newPathHost(t)
-	const included = `{file: {path: ~/included, content: hunter2, secret: true}}`
-	const including = `{file: {path: ~/a, content: x, validate: [sh, -c, '! echo rejected $(cat ~/included)', "%s"]}}`
-	h.converge(included)
-	report := h.apply(included+", "+including, resource.OutcomeFailed, "rejected [secret]")
-	expect.NotContains(t, "the report", report, "hunter2")
-}
-
 func TestMissingValidatorLeavesFileUnchanged(t *testing.T) {
 	h := newPathHost(t)
 	h.converge(validatedFile("content: good"))

@@ -42,9 +42,9 @@ func (n *networkDriver) takeRemarks() []string {
 func runNetworkCommand(command ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
-	var stderr bytes.Buffer
+	var stdout, stderr bytes.Buffer
 	cmd := tool.Command(ctx, command, nil)
-	cmd.Stderr = &stderr
-	out, err := cmd.Output()
-	return string(out), tool.WithOutput(err, stderr.String())
+	cmd.Stdout, cmd.Stderr = &stdout, &stderr
+	err := cmd.Run()
+	return stdout.String(), tool.WithOutput(err, stderr.String())
 }

@@ -256,8 +256,10 @@ func (m *Resources) afterChange(err error) error {
 
 // afterPathChange drops stale caches after the agent has written a file, directory or link without
 // running a program, and returns err. The agent never writes contents in place, so the account files need
-// to be parsed again only if they were replaced.
+// to be parsed again only if they were replaced. afterPathChange also syncs what Sync leaves out, so that a
+// file system that hangs holds only the change that is on it.
 func (m *Resources) afterPathChange(err error) error {
+	err = cmp.Or(err, m.paths.SyncElsewhere())
 	m.users.ForgetIfReplaced()
 	m.groups.ForgetIfReplaced()
 	m.packages.NoteChange(err)

@@ -16,6 +16,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/host/tool"
+	"muster.internal/internal/sys/stall"
 )
 
 const (
@@ -142,7 +143,7 @@ func (c *DiskChecker) Verdict(d api.Disk) api.DiskVerdict {
 }
 
 // MarkFaults checks the disks once, and sets Failing or Warning on those that have a fault. A disk on
-// USB gets a Warning too, because few of them say that they are removable, and a setup may choose the others.
+// USB gets a Warning too, for the operator who selects it for a setup.
 func (m *System) MarkFaults(disks []api.Disk) {
 	c := m.NewDiskChecker(func() {})
 	wait := c.Start(context.Background(), disks, true)
@@ -239,6 +240,8 @@ func runSmartctl(ctx context.Context, d api.Disk) (api.DiskCondition, string) {
 	switch {
 	case errors.Is(err, exec.ErrNotFound):
 		return api.DiskUnknown, "smartctl is not installed; install the package smartmontools"
+	case errors.Is(err, stall.ErrNoAnswer):
+		return api.DiskUnknown, timeoutReason
 	case cmd.ProcessState == nil:
 		return api.DiskUnknown, "cannot run smartctl: " + errorWithoutPath(err)
 	case cmd.ProcessState.ExitCode() == smartctlAsleep:

@@ -53,6 +53,17 @@ func (m *System) StorageState() (disks []api.Disk, state string) {
 	return disks, b.String() + m.zfsState()
 }
 
+// CompletedRequests returns a text that changes whenever d completes a request, and reports whether any
+// request is outstanding. The columns are those of the kernel's Documentation/block/stat.rst.
+func CompletedRequests(sys fs.FS, d api.Disk) (completed string, isBusy bool) {
+	const reads, writes, inFlight, discards, flushes = 0, 4, 8, 11, 15
+	stat := strings.Fields(ReadAttribute(sys, path.Join("block", path.Base(d.Path), "stat")))
+	if len(stat) <= flushes {
+		return "", false
+	}
+	return strings.Join([]string{stat[reads], stat[writes], stat[discards], stat[flushes]}, " "), stat[inFlight] != "0"
+}
+
 // deviceKey identifies a disk for as long as it stays attached.
 func deviceKey(d api.Disk) string { return d.Path + " " + d.PreciseIdentity() }
 

@@ -184,5 +184,5 @@ func RescueShell(ctx context.Context, c Console, tty *os.File) *exec.Cmd {
 func rescueCommand(ctx context.Context, path string, args ...string) *exec.Cmd {
 	cmd := tool.Command(ctx, append([]string{path}, args...), nil)
 	cmd.Dir, cmd.SysProcAttr = "/root", &syscall.SysProcAttr{Chroot: sysroot, Setsid: true}
-	return cmd
+	return cmd.Cmd
 }

@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/domain/toolout"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/tool"
+	"muster.internal/internal/sys/stall"
 )
 
 // maxCommandOutput is how much of the end of a module command's output is kept.
@@ -48,6 +49,8 @@ func runModuleCommand(ctx context.Context, command, environment []string, timeou
 	line := cmp.Or(lastLine(stderr), lastLine(stdout))
 	var exit *exec.ExitError
 	switch {
+	case errors.Is(err, stall.ErrNoAnswer):
+		return agent.TaskOutcome{Broken: true, Output: err.Error()}
 	case ctx.Err() != nil:
 		output := fmt.Sprintf("the command did not finish within %v: %s", timeout, line)
 		return agent.TaskOutcome{Broken: true, Output: strings.TrimSuffix(output, ": ")}

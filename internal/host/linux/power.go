@@ -2,10 +2,12 @@ package linux
 
 import (
 	"errors"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"muster.internal/internal/host/tool"
+	"muster.internal/internal/sys/stall"
 )
 
 // Restart reboots the machine through systemd, or directly if muster-host is PID 1.
@@ -31,12 +33,18 @@ func (m *Machine) PowerOff() error {
 
 // Reboot syncs the file systems and reboots the machine.
 func Reboot() error {
-	unix.Sync()
+	syncBeforeShutdown()
 	return unix.Reboot(unix.LINUX_REBOOT_CMD_RESTART)
 }
 
 // PowerOff syncs the file systems and powers off the machine.
 func PowerOff() error {
-	unix.Sync()
+	syncBeforeShutdown()
 	return unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF)
 }
+
+// syncTimeout is how long a shutdown waits for the disks.
+const syncTimeout = 30 * time.Second
+
+// syncBeforeShutdown syncs the file systems. It gives up on a disk that hangs, which only the shutdown may cure.
+func syncBeforeShutdown() { _ = stall.Do(syncTimeout, "a disk with unwritten data", unix.Sync) }

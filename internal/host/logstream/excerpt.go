@@ -72,7 +72,7 @@ const maxOutputBytes = 200
 
 // SanitizeLine returns a line of a command's output without secrets and unprintable characters.
 func (s *Server) SanitizeLine(line string) string {
-	return api.OneLine(s.masker.sanitize(api.LogLine{Message: line}).Message)
+	return api.OneLine(s.Secrets.sanitize(api.LogLine{Message: line}).Message)
 }
 
 // SanitizeOutput is like SanitizeLine, and shortens the line.

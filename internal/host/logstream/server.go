@@ -65,12 +65,13 @@ type Server struct {
 	Console ConsoleFunc
 	// Causes, if set, returns the units that keep a workload from running. The workload's excerpt includes their logs.
 	Causes func(ctx context.Context, workload resource.Ref) []resource.Ref
+	// Secrets masks all lines. It may be replaced before the first use of the server, in order to share it.
+	Secrets *Masker
 
 	open   func(refs []resource.Ref) []Source
 	ctx    context.Context
 	cancel context.CancelFunc
 	work   sync.WaitGroup
-	masker masker
 
 	mu       sync.Mutex
 	streams  map[string]bool // IDs of the running streams
@@ -81,7 +82,7 @@ type Server struct {
 // NewServer returns a server that gets the logs of services and containers from the function open.
 // If its argument is empty, that function must return the whole journal. The caller must call Close.
 func NewServer(ctx context.Context, open func(refs []resource.Ref) []Source) *Server {
-	s := &Server{open: open, streams: map[string]bool{}}
+	s := &Server{Secrets: new(Masker), open: open, streams: map[string]bool{}}
 	s.ctx, s.cancel = context.WithCancel(ctx)
 	return s
 }
@@ -95,14 +96,11 @@ func (s *Server) Close() {
 // SetDeclaration records the secrets and workloads of d. Call it before applying d, so
 // that a new secret is masked before any program can log it.
 func (s *Server) SetDeclaration(d *resource.Declaration) {
-	s.MaskSecrets(d)
+	s.Secrets.Add(d)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.declared = resource.Declaration{Workloads: d.Workloads}
 }
-
-// MaskSecrets hides the secrets of d in all log lines from now on.
-func (s *Server) MaskSecrets(d *resource.Declaration) { s.masker.add(d.SecretTexts()) }
 
 // Start starts a stream in the background for each request in a.Logs that is not being served yet.
 func (s *Server) Start(a api.LinkResponse, c setup.Credential, to Uploader) {
@@ -171,7 +169,7 @@ func (s *Server) read(ctx context.Context, t *stream, c setup.Credential, now ti
 		all.Go(func() {
 			cancel(source.Follow(ctx, func(l api.LogLine) {
 				if !l.Time.Before(r.Since) {
-					t.queue.push(s.masker.sanitize(l))
+					t.queue.push(s.Secrets.sanitize(l))
 				}
 			}))
 		})
@@ -207,7 +205,7 @@ func (s *Server) readTail(ctx context.Context, sources []Source, n int, since ti
 		// Ask for one extra line, which reveals whether the log has more than n.
 		err := source.Tail(ctx, n+1, func(l api.LogLine) {
 			if !l.Time.Before(since) {
-				own.add(s.masker.sanitize(l))
+				own.add(s.Secrets.sanitize(l))
 			}
 		})
 		if err != nil {
@@ -220,7 +218,7 @@ func (s *Server) readTail(ctx context.Context, sources []Source, n int, since ti
 	}
 	for _, err := range failures {
 		merged.limit++ // so that the error does not displace a log line
-		merged.add(s.masker.sanitize(api.LogLine{Time: time.Now().UTC(), Source: "muster-host", Priority: "warning", Message: err.Error()}))
+		merged.add(s.Secrets.sanitize(api.LogLine{Time: time.Now().UTC(), Source: "muster-host", Priority: "warning", Message: err.Error()}))
 	}
 	return merged, nil
 }

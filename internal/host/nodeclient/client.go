@@ -35,7 +35,7 @@ type Config struct {
 	Waker *Waker
 	// Subsystems are told of each declaration and poll, in this order.
 	Subsystems []Subsystem
-	// Logs serves requests for logs, and adds log lines to the reports of failures.
+	// Logs serves requests for logs, adds log lines to the reports of failures, and knows the secrets to mask.
 	Logs *logstream.Server
 	// Checkpoint keeps the control plane's checkpoint. By default it is lost when the run ends.
 	Checkpoint *credential.Checkpoint

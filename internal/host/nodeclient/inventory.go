@@ -70,6 +70,9 @@ func (c *Client) Describe() error {
 	}
 	if inventory.Software != nil {
 		d.software = inventory.Software
+		if c.config.Logs != nil {
+			d.software = new(c.config.Logs.Secrets.Software(*d.software))
+		}
 	}
 	d.hardware.hasNewVerdicts = d.hardware.hasNewVerdicts || inventory.HasNewVerdicts
 

@@ -102,6 +102,9 @@ func (c *Client) send(ctx context.Context, p *Poll) {
 	for _, s := range c.config.Subsystems {
 		s.BeforePoll(p)
 	}
+	if c.config.Logs != nil {
+		p.Request = c.config.Logs.Secrets.Poll(p.Request)
+	}
 	now := c.config.Clock.Moment()
 	p.Request.Version, p.Request.Capability = api.Build, api.Capability
 	p.Request.BootID, p.Request.Time = now.Boot, now.Wall.UTC()

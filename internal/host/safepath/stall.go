@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"muster.internal/internal/sys/stall"
 )
 
 // A system call on a network or FUSE file system whose server is gone blocks until the server returns, and
@@ -17,24 +19,17 @@ import (
 // probeTimeout is how long a file system has to answer. Tests shorten it.
 var probeTimeout = 10 * time.Second
 
-// A probe is one request to the file system at a path.
-type probe struct {
-	deadline time.Time
-	answered chan struct{}
-}
-
 // answerLifetime is how long an answer is reused, which saves a probe for each file of a directory.
 // It is short, because a server that stops during that time still blocks the caller.
 const answerLifetime = 5 * time.Millisecond
 
-// probes holds the unanswered and the recently answered probes by path, so that a stalled file system blocks
-// only one thread, and delays only the first caller.
-var probes sync.Map
+// answered holds the paths whose file systems have answered within answerLifetime.
+var answered sync.Map
 
 // CheckResponds returns an error if a file system on the way to the absolute path p does not answer.
 func CheckResponds(p string) error {
-	if known, ok := probes.Load(p); ok {
-		return known.(*probe).wait(p)
+	if _, hasAnswered := answered.Load(p); hasAnswered {
+		return nil
 	}
 	parent, name := path.Split(strings.TrimRight(p, "/"))
 	if name == "" || staysOnMount(unix.AT_FDCWD, p) {
@@ -48,12 +43,13 @@ func CheckResponds(p string) error {
 	if p == parent+name && !isMountPoint(parent, name) {
 		return nil // the parent has answered for it
 	}
-	started := &probe{deadline: time.Now().Add(probeTimeout), answered: make(chan struct{})}
-	stored, isRunning := probes.LoadOrStore(p, started)
-	if !isRunning {
-		go started.run(p)
+	subject := "the file system at " + path.Clean(p)
+	if err := stall.Do(probeTimeout, subject, func() { probe(p) }); err != nil {
+		return fmt.Errorf("%s has not answered for more than %v; check its server, or unmount it", subject, probeTimeout)
 	}
-	return stored.(*probe).wait(p)
+	answered.Store(p, true)
+	time.AfterFunc(answerLifetime, func() { answered.Delete(p) })
+	return nil
 }
 
 func isMountPoint(parent, name string) bool {
@@ -76,28 +72,12 @@ func staysOnMount(dir int, p string) bool {
 	return true
 }
 
-func (r *probe) wait(p string) error {
-	select {
-	case <-r.answered:
-	case <-time.After(time.Until(r.deadline)):
-	}
-	// A late answer counts too, although the deadline may have won above.
-	select {
-	case <-r.answered:
-		return nil
-	default:
-		return fmt.Errorf("the file system at %s has not answered for more than %v; check its server, or unmount it", path.Clean(p), probeTimeout)
-	}
-}
-
-// run asks for the free space at p, which the kernel does not answer from a cache. An error is an answer
+// probe asks for the free space at p, which the kernel does not answer from a cache. An error is an answer
 // too, and the caller's own system call reports it.
-func (r *probe) run(p string) {
+func probe(p string) {
 	fd, err := unix.Open(p, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err == nil {
 		_ = unix.Fstatfs(fd, new(unix.Statfs_t))
 		unix.Close(fd)
 	}
-	close(r.answered)
-	time.AfterFunc(answerLifetime, func() { probes.Delete(p) })
 }

@@ -3,6 +3,7 @@ package safepath
 import (
 	"fmt"
 	"os"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -42,12 +43,8 @@ func TestStalledFileSystem(t *testing.T) {
 		expect.Error(t, "OpenParent of "+p, err, "at "+share+" has not answered")
 		ResolveParents(p)
 	}
-	blocked := 0
-	for p := range probes.Range {
-		if strings.HasPrefix(p.(string), share) {
-			blocked++
-		}
-	}
+	stacks := make([]byte, 1<<20)
+	blocked := strings.Count(string(stacks[:runtime.Stack(stacks, true)]), "safepath.probe(")
 	if blocked != 1 {
 		t.Errorf("%d probes are blocked, want 1", blocked)
 	}

@@ -6,10 +6,12 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/ondisk"
+	"muster.internal/internal/sys/stall"
 )
 
 // A KeySource names the inputs, besides the disk's ID, from which a disk's key is derived.
@@ -44,14 +46,10 @@ func EncryptedDisks(d *resource.Declaration) (all []resource.DataDisk) {
 func (m *DataDisks) DiskKeySources(all []resource.DataDisk) map[string]KeySource {
 	sources := map[string]KeySource{}
 	for _, k := range all {
-		v := m.findVolume(k)
-		if v == nil {
-			continue
-		}
-		if h, err := readLUKSHeader(v.file, k.ID); err == nil && len(h.slots()) > 0 {
+		h, err := withVolume(m, k, func(v *volume) (*luksHeader, error) { return readLUKSHeader(v.file, k.ID) })
+		if err == nil && h != nil && len(h.slots()) > 0 {
 			sources[k.ID] = h.Tokens[h.slots()[0]].KeySource // the slots are sorted oldest first
 		}
-		v.file.Close()
 	}
 	return sources
 }
@@ -112,6 +110,22 @@ func (m *DataDisks) findVolume(k resource.DataDisk) *volume {
 	return v
 }
 
+// volumeTimeout is how long withVolume waits for a disk.
+const volumeTimeout = 30 * time.Second
+
+// withVolume calls use with the encrypted volume on the disk k, and returns its results. It returns zero values
+// if the volume is not found, and an error if the disk hangs.
+func withVolume[T any](m *DataDisks, k resource.DataDisk, use func(*volume) (T, error)) (T, error) {
+	return stall.Within(volumeTimeout, "the encrypted disk for "+k.Path, func() (nothing T, _ error) {
+		v := m.findVolume(k)
+		if v == nil {
+			return nothing, nil
+		}
+		defer v.file.Close()
+		return use(v)
+	})
+}
+
 // RekeyDisks gives the encrypted disks of d the newest key, and notes the results in the report r. Rekeying is
 // not part of applying a disk resource, because a failure there would stop the workloads of a disk that still works.
 func (m *DataDisks) RekeyDisks(d *resource.Declaration, r *resource.Report) {
@@ -120,12 +134,7 @@ func (m *DataDisks) RekeyDisks(d *resource.Declaration, r *resource.Report) {
 		return // the keys are not available yet
 	}
 	for _, k := range EncryptedDisks(d) {
-		v := m.findVolume(k)
-		if v == nil {
-			continue
-		}
-		changed, err := v.rekey(to)
-		v.file.Close()
+		changed, err := withVolume(m, k, func(v *volume) (bool, error) { return v.rekey(to) })
 		note := fmt.Sprintf("rekeyed to epoch %d", to.Epoch)
 		if err != nil {
 			note = fmt.Sprintf("cannot rekey it to epoch %d, will retry: %v", to.Epoch, err)

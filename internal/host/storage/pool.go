@@ -24,6 +24,7 @@ import (
 	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/tool"
 	"muster.internal/internal/ondisk"
+	"muster.internal/internal/sys/stall"
 )
 
 // A poolEditor removes and adds disks in this machine's open pool. Slow operations
@@ -40,10 +41,16 @@ type poolEditor interface {
 	rebalance() error
 }
 
+// statusTimeout is how long a pool or a btrfs data disk has to report its state. That includes the time for
+// which ondisk.Inspect waits for a member that hangs.
+const statusTimeout = 45 * time.Second
+
 // Pool returns the current state of the machine's pool, or nil if none is open.
 func (m *PoolManager) Pool() (*inventory.Pool, error) {
-	_, p, err := m.openPool()
-	return p, err
+	return stall.Within(statusTimeout, "the storage pool", func() (*inventory.Pool, error) {
+		_, p, err := m.openPool()
+		return p, err
+	})
 }
 
 // openPool returns the state of the pool that is already open, and its editor. The state is nil if no pool of

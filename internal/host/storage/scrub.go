@@ -15,6 +15,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/sys/atomicfile"
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/sys/stall"
 )
 
 const (
@@ -166,7 +167,7 @@ func (s *Scrubber) ScrubIfDue(ctx context.Context) error {
 func (s *Scrubber) DataDiskStatus() map[string]*inventory.Pool {
 	all := map[string]*inventory.Pool{}
 	for _, at := range s.DataDisks() {
-		if p, _ := s.dataDisk(at).status(); p != nil {
+		if p, _ := stall.Within(statusTimeout, "the file system at "+at, s.dataDisk(at).status); p != nil {
 			all[at] = p
 		}
 	}

@@ -12,10 +12,10 @@ import (
 	"os"
 	"os/exec"
 	"strings"
-	"syscall"
 	"time"
 
 	"muster.internal/internal/domain/toolout"
+	"muster.internal/internal/sys/stall"
 )
 
 // Run runs a command in its own session, with no terminal or input, and
@@ -98,29 +98,13 @@ func run(ctx context.Context, out io.Writer, command []string, timeout time.Dura
 	if errors.Is(err, exec.ErrWaitDelay) { // the command succeeded but left a child running, such as a daemon
 		err = nil
 	}
+	if errors.Is(err, stall.ErrNoAnswer) {
+		return err
+	}
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return fmt.Errorf("%s did not finish within %v and was killed", command[0], timeout)
 	}
 	return cmp.Or(ctx.Err(), err)
-}
-
-// ErrInterrupt is a cause with which to cancel a command's context. The command then gets SIGINT and a
-// few seconds to clean up before it is killed.
-var ErrInterrupt = errors.New("interrupted")
-
-// Command returns a command whose whole process group is killed when ctx ends.
-func Command(ctx context.Context, command, environment []string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
-	cmd.Env = append([]string{"PATH=/usr/local/sbin:/usr/local/bin:" + Path, "LC_ALL=C.UTF-8", "HOME=/root"}, environment...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // a mere process group could still open /dev/tty
-	cmd.Cancel = func() error {
-		if errors.Is(context.Cause(ctx), ErrInterrupt) {
-			return syscall.Kill(-cmd.Process.Pid, syscall.SIGINT)
-		}
-		return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
-	}
-	cmd.WaitDelay = outputWait
-	return cmd
 }
 
 // WithOutput adds to err, the error of a command, the part of the command's output that explains the failure.
@@ -141,6 +125,7 @@ type Tail struct {
 	b     []byte
 	Limit int // how many bytes to keep
 
+	hasDropped   bool
 	droppedError string // the first error among the lines that were dropped
 }
 
@@ -160,7 +145,7 @@ func (t *Tail) Write(b []byte) (int, error) {
 			}
 			t.droppedError, _ = toolout.FirstError(string(searched[:end+1]))
 		}
-		t.b = append(t.b[:0], t.b[excess:]...)
+		t.b, t.hasDropped = append(t.b[:0], t.b[excess:]...), true
 	}
 	return len(b), nil
 }
@@ -172,9 +157,12 @@ func (t *Tail) Bytes() []byte { return t.b }
 func (t *Tail) String() string { return strings.ToValidUTF8(string(t.b), "") }
 
 // WithFirstError is like String. If an error line was among the dropped output, it puts the first such line
-// in front.
+// in front. An ellipsis marks where output was dropped.
 func (t *Tail) WithFirstError() string {
-	return strings.TrimPrefix(t.droppedError+"\n"+t.String(), "\n")
+	if !t.hasDropped {
+		return t.String()
+	}
+	return strings.TrimPrefix(t.droppedError+"\n…"+t.String(), "\n")
 }
 
 // Path is the search path for tools, in an image and on an installed system.
@@ -185,7 +173,7 @@ const Path = "/usr/sbin:/usr/bin:/sbin:/bin"
 func Output(log *slog.Logger, name string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, name, args...)
+	cmd := CommandContext(ctx, name, args...)
 	cmd.Env = []string{"PATH=" + Path, "LC_ALL=C"}
 	if name == "zpool" {
 		// Without this, importing a pool in the initrd waits three seconds per disk for udev.
@@ -195,7 +183,7 @@ func Output(log *slog.Logger, name string, args ...string) (string, error) {
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	err := cmd.Run()
 	log.Debug("ran a tool", "tool", name, "args", args, "error", err)
-	if err == nil {
+	if err == nil || errors.Is(err, exec.ErrWaitDelay) {
 		return stdout.String(), nil
 	}
 	if errors.Is(err, exec.ErrNotFound) {

@@ -525,7 +525,7 @@ func (p *Driver) RemoveArchive(full string) error {
 	if err := d.clear(); err != nil {
 		return err
 	}
-	p.pending.addName(full)
+	p.syncNameLater(full)
 	err = unix.Unlinkat(d.parent, d.name, unix.AT_REMOVEDIR)
 	hasOtherFiles := errors.Is(err, unix.ENOTEMPTY) || errors.Is(err, unix.EEXIST)
 	if err != nil && !hasOtherFiles && !safepath.IsNotExist(err) {
@@ -596,6 +596,6 @@ func (d *archiveDir) restoreOriginal() error {
 	if err := atomicfile.SyncDir(path.Dir(d.current)); err != nil {
 		return err
 	}
-	d.driver.pending.addName(d.full) // the driver's next Sync makes the rename durable
+	d.driver.syncNameLater(d.full)
 	return safepath.RenameInDir(d.parent, d.original, d.name, unix.RENAME_NOREPLACE)
 }

@@ -24,7 +24,6 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/download"
-	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/host/passwd"
 	"muster.internal/internal/host/safepath"
 	"muster.internal/internal/host/tool"
@@ -43,13 +42,13 @@ type Driver struct {
 	ctx           context.Context // ends downloads and validate commands
 	originals     string          // the directory for backups of existing files that the agent has taken over
 	users, groups *passwd.Cache
-	buffer        []byte // reused for copying and hashing
-	pending       pendingSyncs
+	buffer        []byte       // reused for copying and hashing
+	pending       pendingSyncs // for Sync
+	elsewhere     pendingSyncs // for SyncElsewhere
 	// declared holds the resources of the declaration being applied, by path, and variables holds
 	// the values for its templates. Both are nil outside an apply.
 	declared  map[string]*resource.Resource
 	variables map[string]string
-	secrets   func() []string // returns the secrets of that declaration
 	remarks   tool.Remarks
 }
 
@@ -58,7 +57,7 @@ type Driver struct {
 func New(originals string, users, groups *passwd.Cache) *Driver {
 	return &Driver{
 		ctx: context.Background(), originals: originals, users: users, groups: groups,
-		buffer: make([]byte, 64<<10), secrets: func() []string { return nil },
+		buffer: make([]byte, 64<<10),
 	}
 }
 
@@ -72,7 +71,6 @@ func (p *Driver) StopWith(ctx context.Context) *Driver {
 func (p *Driver) Expect(d *resource.Declaration, variables map[string]string) {
 	p.declared = map[string]*resource.Resource{}
 	p.variables = variables
-	p.secrets = d.SecretTexts
 	for i := range d.Resources {
 		if r := &d.Resources[i]; r.Kind().IsPath() {
 			p.declared[r.Path()] = r
@@ -309,7 +307,7 @@ func (p *Driver) PutFile(f *resource.File, text string, adopt bool, current reso
 	}
 	if current[resource.FieldContent] == hash && !mayHaveFormerWriter(dir, name, a) {
 		// The content is already right, so only the owner and mode need to be set.
-		p.pending.addMetadata(f.Path)
+		p.syncMetadataLater(f.Path)
 		return safepath.WrapErrno("change", f.Path, safepath.SetAccess(dir, name, unix.O_RDONLY, a))
 	}
 	file.label = func(fd int) error { return inheritAttributes(dir, name, fd) }
@@ -333,8 +331,7 @@ func mayHaveFormerWriter(dir int, name string, want safepath.Permissions) bool {
 }
 
 // runValidator runs a file's validate command on the temporary copy. The output for a
-// secret file is dropped, because validators quote the lines that they reject. They also quote the
-// files that f includes, so the declaration's secrets are masked in any other output.
+// secret file is dropped, because validators quote the lines that they reject.
 func (p *Driver) runValidator(f *resource.File, temp string) error {
 	command := make([]string, len(f.Validate))
 	for i, arg := range f.Validate {
@@ -344,7 +341,7 @@ func (p *Driver) runValidator(f *resource.File, temp string) error {
 	if err == nil {
 		return nil
 	}
-	out = logstream.WithoutSecrets(strings.ReplaceAll(out, temp, f.Path), p.secrets())
+	out = strings.ReplaceAll(out, temp, f.Path)
 	if f.Secret {
 		out = "(the output for a secret file is not shown)"
 	}
@@ -418,7 +415,7 @@ func (p *Driver) replaceAtomically(dir int, name, fullPath string, mayReplace bo
 			flags = 0
 			sideEffects = describeReplacement(dir, name, temp)
 		}
-		p.pending.addName(fullPath) // the parent directory must be synced later
+		p.syncNameLater(fullPath) // the parent directory must be synced later
 		err = safepath.RenameInDir(dir, temp, name, flags)
 	}
 	if err != nil {
@@ -493,7 +490,7 @@ func (p *Driver) PutDirectory(d *resource.Directory, current resource.State) err
 	}
 	defer unix.Close(dir)
 	if current != nil {
-		p.pending.addMetadata(d.Path)
+		p.syncMetadataLater(d.Path)
 		return safepath.WrapErrno("change", d.Path, safepath.SetAccess(dir, name, unix.O_RDONLY|unix.O_DIRECTORY, a))
 	}
 	temp := tempName(name)
@@ -504,7 +501,7 @@ func (p *Driver) PutDirectory(d *resource.Directory, current resource.State) err
 		return safepath.WrapErrno("create", d.Path, safepath.ExplainWrite(dir, name, err))
 	}
 	if err = safepath.SetAccess(dir, temp, unix.O_RDONLY|unix.O_DIRECTORY, a); err == nil {
-		p.pending.addName(d.Path)
+		p.syncNameLater(d.Path)
 		err = safepath.RenameInDir(dir, temp, name, unix.RENAME_NOREPLACE)
 	}
 	if err != nil {
@@ -526,7 +523,7 @@ func (p *Driver) Remove(ref resource.Ref) error {
 	}
 	defer unix.Close(dir)
 	p.RemoveTemporary(ref)
-	p.pending.addName(full)
+	p.syncNameLater(full)
 	err = unix.Unlinkat(dir, name, unlinkFlags(ref))
 	switch {
 	case safepath.IsNotExist(err):

@@ -30,6 +30,6 @@ func (p *Driver) setAccessInPlace(dir int, name, fullPath string, a safepath.Per
 	if st.Nlink > 1 && othersCanLink {
 		return errors.New("it has several hard links, and another account could have made this one; replace it with a copy")
 	}
-	p.pending.addMetadata(fullPath)
+	p.syncMetadataLater(fullPath)
 	return safepath.WrapErrno("change", fullPath, safepath.ExplainWrite(dir, name, safepath.SetAccessOf(fd, a)))
 }
