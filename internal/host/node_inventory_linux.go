@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"runtime/debug"
 	"strings"
 	"time"
@@ -46,6 +47,7 @@ type storageScan struct {
 	hasBootDisks bool
 	dataDisks    map[string]*inventory.Pool // see storage.Scrubber.DataDiskStatus
 	waiting      []chan struct{}            // the erasures that ended before the scan began
+	owned        map[resource.Ref]bool      // the agent's workloads when the scan began
 }
 
 // inventoryInputs holds the results of cheap checks that show whether the inventory has changed.
@@ -200,7 +202,7 @@ func (n *linuxNode) scanIfDue() error {
 	}
 	last.scanner.start(patience, func() storageScan {
 		scan := n.scanStorage(owned, contents)
-		scan.waiting = waiting
+		scan.waiting, scan.owned = waiting, owned
 		return scan
 	}, n.monitor.updates.Wake)
 	return nil
@@ -217,6 +219,11 @@ func (n *linuxNode) finishScan() {
 	last.scanned = cmp.Or(scan.hardware, last.scanned)
 	last.waiting = append(last.waiting, scan.waiting...)
 	n.applyIfDiskHasReturned(scan.pool)
+	// The scan has taken a workload for another program's if the agent created it meanwhile.
+	owned, err := n.ownedWorkloads()
+	if err != nil || !maps.Equal(owned, scan.owned) {
+		last.makeDue()
+	}
 }
 
 // describe adds the profile to news, and also the system information if the profile has changed.

@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -47,6 +49,17 @@ const (
 // flushDisks is replaced by tests.
 var flushDisks = func() { syscall.Sync() }
 
+// startFlush flushes the disks once, and returns a flag that is set when that has finished. Only its first call
+// waits, and for at most flushTimeout, because a busy disk can take longer.
+var startFlush = sync.OnceValue(func() *atomic.Bool {
+	isFinished := new(atomic.Bool)
+	_ = stall.Do(flushTimeout, "a disk with unwritten data", func() { // the flag shows a timeout
+		flushDisks()
+		isFinished.Store(true)
+	})
+	return isFinished
+})
+
 // Result returns the state of cloud-init's first run on the system at root. It leaves the field Mounts
 // empty. It returns nil if muster did not install that system.
 func Result(root string) *api.FirstBoot {
@@ -85,8 +98,8 @@ func Result(root string) *api.FirstBoot {
 	b.Errors = b.Errors[:min(len(b.Errors), maxErrors)]
 	if len(b.Errors) == 0 {
 		// Without the flush, a power cut could undo what is reported as done.
-		if err := stall.Do(flushTimeout, "a disk with unwritten data", flushDisks); err != nil {
-			return &api.FirstBoot{CloudInit: api.CloudInitRunning} // the next call tries again
+		if !startFlush().Load() {
+			return &api.FirstBoot{CloudInit: api.CloudInitRunning} // a later call finds the flush finished
 		}
 		b.CloudInit = api.CloudInitDone
 	}

@@ -43,8 +43,8 @@ func PowerOff() error {
 	return unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF)
 }
 
-// syncTimeout is how long a shutdown waits for the disks.
-const syncTimeout = 30 * time.Second
+// syncTimeout is how long a shutdown waits for the disks. It allows for a large cache on a slow disk.
+const syncTimeout = 5 * time.Minute
 
 // syncBeforeShutdown syncs the file systems. It gives up on a disk that hangs, which only the shutdown may cure.
 func syncBeforeShutdown() { _ = stall.Do(syncTimeout, "a disk with unwritten data", unix.Sync) }

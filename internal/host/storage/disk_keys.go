@@ -46,7 +46,7 @@ func EncryptedDisks(d *resource.Declaration) (all []resource.DataDisk) {
 func (m *DataDisks) DiskKeySources(all []resource.DataDisk) map[string]KeySource {
 	sources := map[string]KeySource{}
 	for _, k := range all {
-		h, err := withVolume(m, k, func(v *volume) (*luksHeader, error) { return readLUKSHeader(v.file, k.ID) })
+		h, err := m.readHeader(k)
 		if err == nil && h != nil && len(h.slots()) > 0 {
 			sources[k.ID] = h.Tokens[h.slots()[0]].KeySource // the slots are sorted oldest first
 		}
@@ -110,20 +110,34 @@ func (m *DataDisks) findVolume(k resource.DataDisk) *volume {
 	return v
 }
 
-// volumeTimeout is how long withVolume waits for a disk.
-const volumeTimeout = 30 * time.Second
+// headerTimeout is how long readHeader waits for a disk.
+const headerTimeout = 30 * time.Second
 
-// withVolume calls use with the encrypted volume on the disk k, and returns its results. It returns zero values
-// if the volume is not found, and an error if the disk hangs.
-func withVolume[T any](m *DataDisks, k resource.DataDisk, use func(*volume) (T, error)) (T, error) {
-	return stall.Within(volumeTimeout, "the encrypted disk for "+k.Path, func() (nothing T, _ error) {
+// readHeader returns the LUKS header of the disk k, or nil if its volume is not found. If the disk hangs, the
+// error wraps stall.ErrNoAnswer.
+func (m *DataDisks) readHeader(k resource.DataDisk) (*luksHeader, error) {
+	return stall.Within(headerTimeout, "the encrypted disk for "+k.Path, func() (*luksHeader, error) {
 		v := m.findVolume(k)
 		if v == nil {
-			return nothing, nil
+			return nil, nil
 		}
 		defer v.file.Close()
-		return use(v)
+		return readLUKSHeader(v.file, k.ID)
 	})
+}
+
+// rekeyDisk gives the disk k the key from the given source, and reports whether that changed it. It skips a disk
+// that hangs. A rekeying that has begun is never abandoned, because the caller then reports which keys open the disk.
+func (m *DataDisks) rekeyDisk(k resource.DataDisk, to KeySource) (changed bool, err error) {
+	if _, err := m.readHeader(k); errors.Is(err, stall.ErrNoAnswer) {
+		return false, err
+	}
+	v := m.findVolume(k)
+	if v == nil {
+		return false, nil
+	}
+	defer v.file.Close()
+	return v.rekey(to)
 }
 
 // RekeyDisks gives the encrypted disks of d the newest key, and notes the results in the report r. Rekeying is
@@ -134,7 +148,7 @@ func (m *DataDisks) RekeyDisks(d *resource.Declaration, r *resource.Report) {
 		return // the keys are not available yet
 	}
 	for _, k := range EncryptedDisks(d) {
-		changed, err := withVolume(m, k, func(v *volume) (bool, error) { return v.rekey(to) })
+		changed, err := m.rekeyDisk(k, to)
 		note := fmt.Sprintf("rekeyed to epoch %d", to.Epoch)
 		if err != nil {
 			note = fmt.Sprintf("cannot rekey it to epoch %d, will retry: %v", to.Epoch, err)
