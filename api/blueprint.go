@@ -189,9 +189,16 @@ type BlueprintPlacement struct {
 	// Dependents lists the IDs of the placements on the same node that depend on this one, and were
 	// healthy when a rollout last changed it. It is shared between blueprints.
 	Dependents []string `json:"dependents,omitempty"`
-	// Revocations lists the access that the placement's version grants, and that was taken away while a
+	// Revocations lists the accounts and groups that the placement's version grants, and that were taken away while a
 	// pause of its node or a halt kept the placement from being updated. It is shared between blueprints.
 	Revocations []resource.Revocation `json:"revocations,omitempty"`
+	// Keys is set while the placement's revision declares an SSH key that has been revoked. It is shared
+	// between blueprints.
+	Keys *ReplacedKeys `json:"keys,omitempty"`
+	// Unselected is set if the placement grants no access, because only a pause of its node has kept it from
+	// being removed. Reselected is the generation in which that last ended.
+	Unselected bool  `json:"unselected,omitempty"`
+	Reselected int64 `json:"reselected,omitempty"`
 	// Unverified is set from a start or restart until the placement has stayed healthy for as long
 	// as a rollout requires. It is shared between blueprints and must not be modified.
 	Unverified *Verification `json:"unverified,omitempty"`

@@ -115,6 +115,9 @@ func Fill(all []resource.Resource, value Value) ([]resource.Resource, error) {
 	return out, nil
 }
 
+// FillText substitutes the module's template variables in the text of any field but a file's template.
+func FillText(text string, value Value) (string, error) { return fillText(text, value, false) }
+
 // expandRef appends ".service" to a reference to a service whose name has no unit suffix. It leaves
 // a name that still contains a template variable unchanged, because the value may supply the suffix.
 func expandRef(ref resource.Ref) resource.Ref {

@@ -39,19 +39,39 @@ type Revocation struct {
 	// Placement is the ID of the placement whose removal ended the access, if that was the cause.
 	// A different placement may then grant the access again.
 	Placement string `json:"placement,omitempty"`
+	// Reselected is the AccessVersion.Reselected that this placement had at the time. Only the agent sets it.
+	Reselected int64 `json:"reselected,omitempty"`
+}
+
+// An AccessVersion says in which ways the access that a part grants is newer than the part's module version.
+type AccessVersion struct {
+	// Keys is a newer version of the module that declares all the SSH keys of the part, or 0.
+	Keys int64 `json:"keys,omitempty"`
+	// Reselected is the generation in which the placement's module selected the node again, after a pause had
+	// delayed the placement's removal, or 0. The placement then grants access as a new one would.
+	Reselected int64 `json:"reselected,omitempty"`
+}
+
+// VersionOf returns the version that decides whether the part grants the access a.
+func (c *Contents) VersionOf(a Access) int64 {
+	if a.Key != "" {
+		return max(c.Version, c.Access.Keys)
+	}
+	return c.Version
 }
 
 // YieldsTo reports whether the revocation ends because p, a part of a declaration that grants the
 // access again, is not a rollback to a version from before the revocation. ownVersion is the version
 // of the resources and values declared directly on the node (OwnPart) in the same declaration.
-func (r Revocation) YieldsTo(p *Part, ownVersion int64) bool {
+func (r Revocation) YieldsTo(p *Contents, ownVersion int64) bool {
+	version := p.VersionOf(r.Access)
 	if r.Placement != "" {
-		return p.ID != r.Placement || p.Version > r.Version
+		return p.ID != r.Placement || version > r.Version || p.Access.Reselected > r.Reselected
 	}
-	if p.Version == r.Version {
+	if version == r.Version {
 		return ownVersion >= r.OwnVersion
 	}
-	return p.Version > r.Version
+	return version > r.Version
 }
 
 // IsService reports whether u is an account for a program, which nobody logs in to. A rollback
@@ -102,6 +122,20 @@ func KeyIdentities(line string) []string {
 		words = words[i-1:]
 	}
 	return []string{KeyIdentity(line), KeyIdentity(strings.Join(words, " "))}
+}
+
+// HasKey reports whether one of the lines of authorized_keys has the same key and options as line.
+func HasKey(lines []string, line string) bool {
+	if slices.Contains(lines, line) {
+		return true // saves the hashing
+	}
+	identity := KeyIdentity(line)
+	return slices.ContainsFunc(lines, func(other string) bool { return KeyIdentity(other) == identity })
+}
+
+// LosesKey reports whether the first list of lines of authorized_keys has a key that the second lacks.
+func LosesKey(before, after []string) bool {
+	return slices.ContainsFunc(before, func(line string) bool { return !HasKey(after, line) })
 }
 
 // WithoutRevoked returns a copy of d without the revoked accounts, SSH keys and group memberships,

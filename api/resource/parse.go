@@ -85,6 +85,7 @@ func decodeJSON(text []byte, fromProgram bool) (d Declaration, errs []FieldError
 	if fromProgram { // only the control plane sets these fields, so they are invalid in a file
 		fields["parts"] = &d.Parts
 		fields["depends_on"] = &d.DependsOn
+		fields["access_versions"] = &d.AccessVersions
 		fields["stateful"] = &d.Stateful
 		fields["revocations"] = &d.Revocations
 		fields["secret_versions"] = &d.SecretVersions

@@ -37,7 +37,8 @@ type Part struct {
 // Contents is a Part together with its resources, which All lists in the order of the declaration.
 type Contents struct {
 	Part
-	All []*Resource
+	All    []*Resource
+	Access AccessVersion
 }
 
 // Split returns the parts of d, which may be nil, by ID. The result always has an OwnPart. A resource
@@ -59,7 +60,7 @@ func (d *Declaration) Split() map[string]*Contents {
 			own.Part = p
 			continue
 		}
-		parts[p.ID] = &Contents{Part: p}
+		parts[p.ID] = &Contents{Part: p, Access: d.AccessVersions[p.ID]}
 		for _, ref := range p.Resources {
 			owners[ref] = append(owners[ref], parts[p.ID])
 		}

@@ -58,6 +58,9 @@ type Declaration struct {
 	// DependsOn has, for each of the node's modules, the modules that it names in "after". Only the
 	// control plane sets it. It is not a field of Part, because an agent of 0.1.0 would reject that.
 	DependsOn map[string][]string `json:"depends_on,omitempty"`
+	// AccessVersions has an entry, by placement ID, for each part whose access is newer than its module version.
+	// Only the control plane sets it. It is not a field of Part, for the same reason.
+	AccessVersions map[string]AccessVersion `json:"access_versions,omitempty"`
 	// Stateful lists the placements whose modules hold data, which their resources need not show. Only the
 	// control plane sets it.
 	Stateful []string `json:"stateful,omitempty"`
@@ -110,6 +113,8 @@ type Pause struct {
 	AfterBoot bool
 	// Departed lists the undeclared resources whose placement has left the node, or is leaving it.
 	Departed []Ref
+	// NewKeys has, for each user who has lost an SSH key, the declared keys that have yet to be applied.
+	NewKeys map[string][]string
 }
 
 // A Resource has exactly one kind field set, plus options that apply to all kinds.

@@ -30,9 +30,11 @@ type User struct {
 	// SSHKeys holds all lines of ~/.ssh/authorized_keys. An empty list means none; nil
 	// leaves the file unmanaged.
 	SSHKeys []string `json:"ssh_keys,omitzero"`
-	// RevokedKeys lists keys to remove from the file, by their KeyIdentity. Nothing else
-	// about the user is then changed. Only the agent sets it, while the node's configuration is paused.
+	// RevokedKeys lists keys to remove from the file, by their KeyIdentity, and NewKeys the lines to add in their
+	// place. Nothing else about the user is then changed. Only the agent sets them, while the node's
+	// configuration is paused.
 	RevokedKeys []string `json:"-"`
+	NewKeys     []string `json:"-"`
 }
 
 // The State fields of users and groups, in addition to FieldGroup and FieldGroupID.
@@ -157,7 +159,7 @@ func (u *User) validate(_ scope, report reportFunc) {
 		}
 	}
 	for i, key := range u.SSHKeys {
-		if !isAuthorizedKey(strings.TrimSpace(key)) { // the error omits the entry, which may be a private key
+		if !IsAuthorizedKey(strings.TrimSpace(key)) { // the error omits the entry, which may be a private key
 			report("ssh_keys", "entry %d is not a complete public key; use the one line of a file such as id_ed25519.pub", i+1)
 		}
 	}
@@ -166,9 +168,9 @@ func (u *User) validate(_ scope, report reportFunc) {
 	}
 }
 
-// isAuthorizedKey reports whether line has the format "[OPTIONS] TYPE KEY [COMMENT]" of
+// IsAuthorizedKey reports whether line has the format "[OPTIONS] TYPE KEY [COMMENT]" of
 // sshd(8). Any TYPE is accepted, as long as the encoded KEY begins with the same type name.
-func isAuthorizedKey(line string) bool {
+func IsAuthorizedKey(line string) bool {
 	isForbidden := func(r rune) bool { return r != '\t' && unicode.IsControl(r) }
 	if strings.HasPrefix(line, "#") || strings.ContainsFunc(line, isForbidden) {
 		return false

@@ -274,6 +274,11 @@ func (g *FakeResources) Update(r *resource.Resource, text string, _ resource.Sta
 		rendered.User.SSHKeys = slices.DeleteFunc(slices.Clone(rendered.User.SSHKeys), func(line string) bool {
 			return slices.Contains(r.User.RevokedKeys, resource.KeyIdentity(line))
 		})
+		for _, line := range r.User.NewKeys {
+			if !resource.HasKey(rendered.User.SSHKeys, line) {
+				rendered.User.SSHKeys = append(rendered.User.SSHKeys, line)
+			}
+		}
 		want[resource.FieldSSHKeys] = resource.FormatSSHKeys(rendered.User.AuthorizedKeys())
 	}
 	if r.User != nil {

@@ -55,12 +55,12 @@ func WithoutAccess(resources []resource.Resource, revoked []resource.Access) ([]
 
 // Undo returns the new value of api.Rollout.Undone for a module that is rolled back to older versions.
 // The result lists the SSH keys that must stay revoked, so that the rollback does not restore access
-// that a newer version removed.
+// that a newer version removed. It also has the keys that take their place.
 //
 // undoneVersion is the version that the module leaves. olderKeys are the keys that the older versions
 // grant. earlierUndone is the previous value of api.Rollout.Undone, or nil.
 func Undo(earlierUndone *api.UndoneVersion, undoneVersion *module.Module, olderKeys []resource.Access) api.UndoneVersion {
-	u := api.UndoneVersion{Version: undoneVersion.Version}
+	u := api.UndoneVersion{Version: undoneVersion.Version, Keys: declaredKeys(undoneVersion)}
 	if earlierUndone != nil && earlierUndone.Version > undoneVersion.Version {
 		u = *earlierUndone
 	}
@@ -81,4 +81,57 @@ func Undo(earlierUndone *api.UndoneVersion, undoneVersion *module.Module, olderK
 func RevokesDifferently(before, after *api.UndoneVersion, m *module.Module) bool {
 	keys := Keys(m)
 	return m != nil && !slices.Equal(before.Revocations(m.Version, keys), after.Revocations(m.Version, keys))
+}
+
+// limitAccess returns d, the declaration of the given placements on node n, without the access that has been revoked
+// ahead of their updates, or by a version that was undone. It may modify d.
+func (r *Renderer) limitAccess(d *resource.Declaration, n *api.BlueprintNode, placements []*api.BlueprintPlacement) *resource.Declaration {
+	var withheld, sent []resource.Revocation
+	versions := map[string]resource.AccessVersion{}
+	for _, p := range placements {
+		for _, revocation := range p.Revocations {
+			if FollowsInputs(revocation) {
+				withheld = append(withheld, revocation)
+			} else {
+				sent = append(sent, revocation)
+			}
+		}
+		version := resource.AccessVersion{Reselected: p.Reselected}
+		if p.Keys != nil && p.Keys.Version > p.Version {
+			version.Keys = p.Keys.Version
+		}
+		if version != (resource.AccessVersion{}) {
+			versions[p.ID] = version
+		}
+	}
+	if len(versions) > 0 {
+		d.AccessVersions = versions
+	}
+	d, _ = d.WithoutRevoked(append(withheld, d.Revocations...)) // the list of the withheld access is not needed
+	r.replaceKeys(d, n, placements)
+
+	// The agent withholds the access that was revoked during a pause. It can leave out a whole account, whereas
+	// a declaration that is sent without the account could be invalid.
+	for _, p := range placements {
+		if p.Unselected {
+			sent = append(sent, revokeAll(d.Split()[p.ID])...)
+		}
+	}
+	d.Revocations = append(d.Revocations, sent...)
+	return d
+}
+
+// revokeAll returns the revocations that the removal of a part would cause. The part may be nil.
+func revokeAll(part *resource.Contents) (all []resource.Revocation) {
+	if part == nil {
+		return nil
+	}
+	for _, r := range part.All {
+		for _, access := range r.Access(part.Module) {
+			if !r.User.IsService() {
+				all = append(all, resource.Revocation{Access: access, Version: part.VersionOf(access), Placement: part.ID})
+			}
+		}
+	}
+	return all
 }

@@ -228,21 +228,7 @@ func (r *Renderer) render(n *api.BlueprintNode, omitted map[string]bool) (resour
 		}
 	}
 	d.Resources = resource.SortForDelivery(d.Resources)
-	var withheld, sent []resource.Revocation
-	for _, p := range placements {
-		for _, revocation := range p.Revocations {
-			if FollowsInputs(revocation) {
-				withheld = append(withheld, revocation)
-			} else {
-				sent = append(sent, revocation)
-			}
-		}
-	}
-	limited, _ := d.WithoutRevoked(append(withheld, d.Revocations...)) // the list of the withheld access is not needed
-	// The agent withholds the access that was revoked during a pause. It can leave out a whole account, whereas
-	// a declaration that is sent without the account could be invalid.
-	limited.Revocations = append(limited.Revocations, sent...)
-	return *limited, nil
+	return *r.limitAccess(&d, n, placements), nil
 }
 
 // agreesWith reports whether placement p would declare its resource at the given index exactly as placement first

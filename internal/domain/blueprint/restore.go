@@ -206,6 +206,7 @@ func (r *restorer) restoreNode(oldNode, n *api.BlueprintNode) {
 func keepInputs(p, current *api.BlueprintPlacement) {
 	current = cmp.Or(current, new(api.BlueprintPlacement))
 	p.Secrets, p.Changes = current.Secrets, current.Changes
+	p.Keys, p.Unselected, p.Reselected = current.Keys, current.Unselected, current.Reselected
 	p.Dependents, p.Unlisted = nil, ""
 	for name, value := range current.Inputs {
 		p.SetInput(name, value)
@@ -325,6 +326,25 @@ func (r *restorer) keepKeysRevoked(b *api.Blueprint) {
 			if n.State != api.NodeDecommissioned && slices.ContainsFunc(n.Placements, keysChange) {
 				r.bumpGeneration(n)
 			}
+			r.replaceRevokedKeys(b, n, rollout)
+		}
+	}
+}
+
+// replaceRevokedKeys gives the placements on node n of the restored blueprint b the SSH keys that replace those
+// which the rollout keeps revoked. The planner would do that too, but a restore pauses it.
+func (r *restorer) replaceRevokedKeys(b *api.Blueprint, n *api.BlueprintNode, rollout *api.Rollout) {
+	for at, p := range n.Placements {
+		if p.Module != rollout.Module || p.Version >= rollout.Undone.Version || !p.InDeclaration() {
+			continue
+		}
+		m := VersionIn(b, &p)
+		variable := func(name string) string { return cmp.Or(p.Inputs[name], n.Variables[name]) }
+		keys := KeyChange{Current: m, Wanted: m, Undone: rollout.Undone, Variable: variable}.Apply(&p)
+		if keys != p.Keys {
+			n.Placements = slices.Clone(n.Placements) // the slice may be shared with the target blueprint
+			n.Placements[at].Keys = keys
+			r.bumpGeneration(n)
 		}
 	}
 }

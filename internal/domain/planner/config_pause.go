@@ -19,25 +19,112 @@ const configPausedReason = "its node's configuration is paused"
 func (n *node) isConfigPaused() bool { return n.input != nil && n.input.Paused }
 
 // revokeAhead takes from placements the accounts, SSH keys and groups that they would have lost by now, if
-// their node were not paused and the rollout of their module's version were not stuck.
+// their node were not paused and their module's rollouts were neither stuck nor undone.
 func (p *plan) revokeAhead() {
-	anyStuck := slices.ContainsFunc(p.order, (*moduleState).isStuck)
+	anyHeld := slices.ContainsFunc(p.order, (*moduleState).mayRevokeAhead)
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if !anyStuck && !n.isConfigPaused() || n.mustKeepPlacements() {
+		if n.mustKeepPlacements() {
 			continue
 		}
 		for at := range n.planned.Placements {
-			added := p.missingRevocations(n, &n.planned.Placements[at])
-			if len(added) == 0 {
-				continue
+			pl := &n.planned.Placements[at]
+			mayChange := anyHeld || n.isConfigPaused() || pl.Keys != nil || pl.Unselected
+			if mayChange && pl.InDeclaration() && p.versionOf(pl) != nil {
+				p.revokeAheadFrom(n, at)
 			}
-			pl := n.editPlacement(at)
-			pl.Revocations = slices.Concat(pl.Revocations, added)
-			n.bumpGeneration()
-			p.reportDone(n.subjectOf(pl), revokedAhead, pl.Name, n.title())
 		}
 	}
+}
+
+// revokeAheadFrom is revokeAhead for the node's placement at the given index.
+func (p *plan) revokeAheadFrom(n *node, at int) {
+	pl := &n.planned.Placements[at]
+	if !p.moduleState(pl.Module).selects(n) && (pl.Unselected || p.unheldVersion(n, pl) == nil) {
+		grantsAccess := len(blueprint.LoginAccess(p.versionOf(pl), func(name string) string { return pl.Inputs[name] })) > 0
+		if n.isConfigPaused() && grantsAccess && !pl.Unselected {
+			p.reportDone(n.subjectOf(pl), revokedAhead, pl.Name, n.title())
+			n.editPlacement(at).Unselected = true
+			n.bumpGeneration()
+		}
+		return
+	}
+	if pl.Unselected {
+		p.reportDone(n.subjectOf(pl), accessReturned, pl.Name, n.title())
+		pl = n.editPlacement(at)
+		pl.Unselected, pl.Reselected = false, n.bumpGeneration()
+	}
+	added, keys := p.missingRevocations(n, pl), p.replacedKeys(n, pl)
+	if len(added) == 0 && keys == pl.Keys {
+		return
+	}
+	if len(added) > 0 || keys != nil {
+		p.reportDone(n.subjectOf(pl), revokedAhead, pl.Name, n.title())
+	} else {
+		p.reportIfUnexplained(n.subjectOf(pl), inputsRecorded, pl.Name, n.title())
+	}
+	pl = n.editPlacement(at)
+	pl.Revocations, pl.Keys = slices.Concat(pl.Revocations, added), keys
+	n.bumpGeneration()
+}
+
+// mayRevokeAhead reports whether the module's rollouts can leave a revoked access on a node that is not paused.
+func (mod *moduleState) mayRevokeAhead() bool {
+	return mod.isStuck() || mod.undone() != nil || slices.ContainsFunc(mod.inputRollouts, (*moduleRollout).isOverdueRevocation)
+}
+
+// undone returns the newest version of the module that was replaced by an older one, or nil.
+func (mod *moduleState) undone() *api.UndoneVersion {
+	if mod.rollout == nil {
+		return nil
+	}
+	return mod.rollout.Undone
+}
+
+// selects reports whether the module is desired, and may stay on node n.
+func (mod *moduleState) selects(n *node) bool {
+	return mod.desired != nil && (mod.desired.Place.Replicas > 0 || selectsNode(mod.desired, n.input))
+}
+
+// isOverdueRevocation reports whether the rollout changes a label or value that takes access away, and has stalled, or
+// has completed and so can no longer stall.
+func (mr *moduleRollout) isOverdueRevocation() bool {
+	r := mr.rollout
+	return r.Revokes && (r.State == api.RolloutStalled || r.State == api.RolloutCompleted)
+}
+
+// cannotUpdate reports whether a pause of node n or a stuck rollout keeps placement pl from getting the module's version.
+func (mod *moduleState) cannotUpdate(n *node, pl *api.BlueprintPlacement) bool {
+	return n.isConfigPaused() || mod.isStuck() && pl.Version != mod.target
+}
+
+// replacedKeys returns the new value of Keys for placement pl on node n.
+func (p *plan) replacedKeys(n *node, pl *api.BlueprintPlacement) *api.ReplacedKeys {
+	mod := p.moduleState(pl.Module)
+	change := blueprint.KeyChange{Current: p.versionOf(pl), Wanted: p.versionOf(pl), Undone: mod.undone()}
+	isRolledBack := change.Undone != nil && change.Undone.Version > pl.Version
+	isOverdue := func(c api.InputChange) bool {
+		mr := mod.findRollout(c.Rollout)
+		return mr != nil && mr.isOverdueRevocation()
+	}
+	switch {
+	case pl.Keys != nil: // keys that are ahead of the revision have no rollout that could revoke them
+		change.Wanted = mod.desired
+	case mod.cannotUpdate(n, pl):
+		change.Wanted = p.unheldVersion(n, pl)
+	case !isRolledBack && !slices.ContainsFunc(pl.Changes, isOverdue):
+		return nil
+	}
+	change.Variable = func(name string) string {
+		if i := slices.IndexFunc(pl.Changes, func(c api.InputChange) bool { return c.Name == name }); i >= 0 {
+			return pl.Changes[i].To
+		}
+		if value, isPinned := pl.Inputs[name]; isPinned {
+			return value
+		}
+		return n.variable(name)
+	}
+	return change.Apply(pl)
 }
 
 // isStuck reports whether the rollout of the module's version has halted or stalled.
@@ -46,11 +133,9 @@ func (mod *moduleState) isStuck() bool {
 	return r != nil && (r.State == api.RolloutHalted || r.State == api.RolloutStalled)
 }
 
-// missingRevocations returns the revocations that placement pl on node n needs, and does not have yet.
+// missingRevocations returns the revocations of accounts and groups that placement pl on node n needs, and does not have yet.
 func (p *plan) missingRevocations(n *node, pl *api.BlueprintPlacement) (added []resource.Revocation) {
-	mod := p.moduleState(pl.Module)
-	cannotUpdate := n.isConfigPaused() || mod.isStuck() && pl.Version != mod.target
-	if !pl.InDeclaration() || !cannotUpdate {
+	if !p.moduleState(pl.Module).cannotUpdate(n, pl) {
 		return nil
 	}
 	granted := blueprint.LoginAccess(p.versionOf(pl), func(name string) string { return pl.Inputs[name] })
@@ -68,14 +153,14 @@ func (p *plan) missingRevocations(n *node, pl *api.BlueprintPlacement) (added []
 	})
 	for _, access := range granted {
 		revocation := resource.Revocation{Access: access, Version: pl.Version, Placement: pl.ID}
-		if !slices.Contains(kept, access) && !slices.Contains(pl.Revocations, revocation) {
+		if access.Key == "" && !slices.Contains(kept, access) && !slices.Contains(pl.Revocations, revocation) {
 			added = append(added, revocation)
 		}
 	}
 	return added
 }
 
-// withholdRevoked takes from placement r the SSH keys and groups that a new label or value revokes, once the
+// withholdRevoked takes from placement r the groups that a new label or value revokes, once the
 // rollout of that change has stalled, or has completed without r and so can no longer stall. They stay withheld
 // until the placement has the value, or it changes again.
 func (p *plan) withholdRevoked(mod *moduleState, r placementRef) {
@@ -87,7 +172,7 @@ func (p *plan) withholdRevoked(mod *moduleState, r placementRef) {
 	for _, c := range pl.Changes {
 		if mr := mod.findRollout(c.Rollout); mr != nil && mr.rollout.Revokes {
 			revised.SetInput(c.Name, c.To)
-			isOverdue = isOverdue || mr.rollout.State == api.RolloutStalled || mr.rollout.State == api.RolloutCompleted
+			isOverdue = isOverdue || mr.isOverdueRevocation()
 		}
 	}
 	if !isOverdue && len(pl.Revocations) == 0 {
@@ -96,8 +181,8 @@ func (p *plan) withholdRevoked(mod *moduleState, r placementRef) {
 	all := slices.DeleteFunc(slices.Clone(pl.Revocations), blueprint.FollowsInputs)
 	for _, access := range p.lostAccess(pl, &revised) {
 		revocation := resource.Revocation{Access: access}
-		isAccount := access.Key == "" && access.Group == "" // other resources may need it
-		if !isAccount && (isOverdue || slices.Contains(pl.Revocations, revocation)) {
+		// Other resources may need an account, and replacedKeys deals with the keys.
+		if access.Group != "" && (isOverdue || slices.Contains(pl.Revocations, revocation)) {
 			all = append(all, revocation)
 		}
 	}
@@ -130,7 +215,7 @@ func (p *plan) unheldVersion(n *node, pl *api.BlueprintPlacement) *module.Module
 		return mod.desired
 	case mod.isOnHold():
 		return p.versionOf(pl)
-	case mod.desired.Place.Replicas == 0 && !selectsNode(mod.desired, n.input):
+	case !mod.selects(n):
 		return nil
 	}
 	// The desired version waits for its canary as it does elsewhere, unless no other placement can be that.

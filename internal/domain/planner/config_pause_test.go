@@ -2,6 +2,7 @@ package planner_test
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 
 	"muster.internal/api"
@@ -90,11 +91,17 @@ func TestPausedNodeLosesRevokedAccess(t *testing.T) {
 
 				declaration, err := blueprint.NewRenderer(f.target).Declaration("n1")
 				expect.NoError(t, "Declaration", err)
-				var got []resource.Access
-				for _, r := range declaration.Revocations {
-					got = append(got, r.Access)
+				inEffect, _ := declaration.WithoutRevoked(declaration.Revocations)
+				var kept, got []resource.Access
+				for _, r := range inEffect.Resources {
+					kept = append(kept, r.Access("app")...)
 				}
-				expect.Equal(t, "the revocations on the paused node", got, tc.want)
+				for _, access := range all {
+					if !slices.Contains(kept, access) {
+						got = append(got, access)
+					}
+				}
+				expect.Equal(t, "the access that the paused node loses", got, tc.want)
 				f.wantVersionOn("app", "n1", 1)
 			})
 		}

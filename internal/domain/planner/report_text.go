@@ -235,6 +235,7 @@ const (
 	inputsUpdated            lineKind = "%s on %s gets %s"
 	inputsRecorded           lineKind = "%s on %s keeps running, and its record of its inputs is updated"
 	startsUnasked            lineKind = "%s on %s now starts after a boot without asking the control plane"
+	accessReturned           lineKind = "%s on %s is selected again, and grants its access again"
 	revokedAhead             lineKind = "%s on %s loses revoked access ahead of its update"
 	unverifiedWhilePaused    lineKind = "%s on %s is not verified while its node's configuration is paused"
 	unverifiedWhileHeld      lineKind = "%s on %s is not verified while its node is held"

@@ -66,6 +66,9 @@ func (f *Fleet) checkRollbacks(l *itemList) {
 		message := fmt.Sprintf("version %d was rolled back: %s", u.Version, u.Reason)
 		if n := len(u.RevokedKeys); n > 0 {
 			message += "; version " + fmt.Sprint(r.To.Version) + " lacks " + api.Count(n, "revoked SSH key")
+			if u.Keys != nil && len(u.Keys.Users) > 0 {
+				message += fmt.Sprintf(", and a user who has lost one keeps the keys of version %d", u.Version)
+			}
 		}
 		message += fmt.Sprintf("; add a new version, or accept that with muster module use %s %d", r.Module, r.To.Version)
 		l.add(api.AttentionModuleRolledBack, moduleSubject(r.Module), message, "rollout ls "+r.Module)

@@ -148,7 +148,8 @@ func (a *applier) keepPaused(r *resource.Resource, o resource.Owned) resource.Li
 }
 
 // revokeAccess takes from the user r the SSH keys and groups that were revoked since the agent last applied it. It
-// grants nothing, and keeps the keys and groups that were added by hand. It returns the user's new state.
+// grants nothing but the new keys of a user who loses one, and keeps the keys and groups that were added by hand. It
+// returns the user's new state.
 func (a *applier) revokeAccess(r *resource.Resource, o resource.Owned, current resource.State) (resource.State, error) {
 	name := r.User.Name
 	keysChanged := o.Applied[resource.FieldSSHKeys] != r.User.State()[resource.FieldSSHKeys]
@@ -171,7 +172,11 @@ func (a *applier) revokeAccess(r *resource.Resource, o resource.Owned, current r
 	}
 	var keysErr, groupsErr error
 	if keyChange.RevokedKeys != nil {
+		keyChange.NewKeys = a.Declaration.Pause.NewKeys[name]
 		keysErr = a.machine.Update(&resource.Resource{User: &keyChange}, "", current)
+	}
+	if keysErr == nil && len(keyChange.NewKeys) > 0 {
+		keysErr = a.recordKeys(o) // so that a return to the earlier keys counts as a change
 	}
 	if groupChange.Groups != nil || groupChange.Group != "" {
 		groupsErr = a.machine.Update(&resource.Resource{User: &groupChange}, "", current)

@@ -3,6 +3,7 @@ package agent
 import (
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 
 	"muster.internal/api/resource"
@@ -53,7 +54,13 @@ type keyedMachine struct {
 
 func (m keyedMachine) Update(r *resource.Resource, _ string, _ resource.State) error {
 	*m.keys = slices.DeleteFunc(*m.keys, func(key string) bool { return slices.Contains(r.User.RevokedKeys, resource.KeyIdentity(key)) })
+	for _, key := range r.User.NewKeys {
+		if !slices.Contains(*m.keys, key) {
+			*m.keys = append(*m.keys, key)
+		}
+	}
 	maps.Copy(m.resources[r.Ref()], r.User.State())
+	m.resources[r.Ref()][resource.FieldSSHKeys] = resource.FormatSSHKeys(strings.Join(*m.keys, "\n"))
 	return nil
 }
 
@@ -85,6 +92,48 @@ func TestPauseRevokesAccessAndKeepsEdits(t *testing.T) {
 	expect.Equal(t, "the keys of ops", keys, []string{testKey, handAdded})
 	expect.Equal(t, "the groups of ops", host.resources["user:ops"][resource.FieldGroups], "adm,docker")
 	expect.Equal(t, "the shell of ops", host.resources["user:ops"][resource.FieldShell], "/bin/sh")
+}
+
+// During a pause, a user who loses a key gets the keys that were declared since the last apply. Each letter stands for a key.
+// The declaration has begun with "ak", and an operator has then removed k and added h by hand.
+func TestPauseAddsNewKeysOnlyWithRevocation(t *testing.T) {
+	lines := func(letters string) (keys []string) {
+		for _, letter := range letters {
+			keys = append(keys, "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4"+string(letter))
+		}
+		return keys
+	}
+	text := func(letters string) string {
+		return `resources: [{user: {name: ops, ssh_keys: [` + strings.Join(lines(letters), ", ") + `]}}]`
+	}
+	for name, tc := range map[string]struct {
+		then []string
+		want string
+	}{
+		"added":                 {[]string{"abk"}, "ah"},
+		"replaced":              {[]string{"bk"}, "hb"},
+		"replaced in two steps": {[]string{"abk", "bk"}, "hb"},
+		"replaced twice":        {[]string{"bk", "ck"}, "hc"},
+		"replaced and returned": {[]string{"bk", "ak"}, "ha"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			host, ledger := newMachineAndLedger()
+			apply(t, host, ledger, text("ak"))
+			keys := lines("ah")
+			state := PersistedState{Declaration: parseDeclaration(t, text("ak"))}
+			for i, letters := range tc.then {
+				next := parseDeclaration(t, text(letters))
+				next.Generation = int64(i + 1)
+				var err error
+				state, err = state.Accept(*next, Moment{})
+				expect.NoError(t, "Accept", err)
+				paused := state.ToApply("")
+				paused.Pause = &resource.Pause{NewKeys: state.newKeys()}
+				mustApply(t, Work{Declaration: paused}, keyedMachine{host, &keys}, ledger)
+			}
+			expect.Equal(t, "the keys of ops", keys, lines(tc.want))
+		})
+	}
 }
 
 func TestPauseLetsDrainsBootsAndDeparturesThrough(t *testing.T) {

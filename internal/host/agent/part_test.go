@@ -347,6 +347,22 @@ func TestRevokedAccessDoesNotReturn(t *testing.T) {
 		d.Parts[1].ID = "another"
 		return d
 	}
+	withAccess := func(version resource.AccessVersion, d *resource.Declaration) *resource.Declaration {
+		d.AccessVersions = map[string]resource.AccessVersion{"ssh": version}
+		return d
+	}
+	keysOf := func(version int64, d *resource.Declaration) *resource.Declaration {
+		return withAccess(resource.AccessVersion{Keys: version}, d)
+	}
+	reselected := func(d *resource.Declaration) *resource.Declaration {
+		return withAccess(resource.AccessVersion{Reselected: 3}, d)
+	}
+	withoutTemp := func(d *resource.Declaration) *resource.Declaration {
+		d.Revocations = []resource.Revocation{{Access: resource.Access{Module: "ssh", User: "temp"}, Version: 1, Placement: "ssh"}}
+		return d
+	}
+	oneKey := strings.Replace(full, ", "+formerKey, "", 1)
+	const oneKeyAccess, accessWithoutTemp = "ops:1[sudo adm] temp:0[] web:0[tls]", "ops:2[sudo adm] web:0[tls]"
 	for name, tc := range map[string]struct {
 		then declarations // after generation 1, which has version 1 of the module with full access
 		want string
@@ -357,6 +373,12 @@ func TestRevokedAccessDoesNotReturn(t *testing.T) {
 		"new version":            {declarations{ssh(2, 2, reduced), ssh(3, 1, full), ssh(4, 3, full)}, fullAccess},
 		"removal is undone":      {declarations{declare(t, 2), ssh(3, 1, full)}, noAccess},
 		"module is placed again": {declarations{declare(t, 2), placedAgain(ssh(3, 1, full))}, fullAccess},
+		"key revoked ahead":      {declarations{keysOf(2, ssh(2, 1, oneKey)), ssh(3, 1, full)}, oneKeyAccess},
+		"key granted ahead":      {declarations{keysOf(2, ssh(2, 1, oneKey)), keysOf(3, ssh(3, 1, full))}, fullAccess},
+		"unselected is undone":   {declarations{withoutTemp(ssh(2, 1, full)), ssh(3, 1, full)}, accessWithoutTemp},
+		"selected again":         {declarations{withoutTemp(ssh(2, 1, full)), reselected(ssh(3, 1, full))}, fullAccess},
+		"revoked when selected":  {declarations{withoutTemp(ssh(2, 1, full)), withoutTemp(reselected(ssh(3, 1, full)))}, accessWithoutTemp},
+		"removed after that":     {declarations{reselected(ssh(3, 1, full)), declare(t, 4), reselected(ssh(5, 1, full))}, noAccess},
 		"revoked while away":     {declarations{declare(t, 2), placedAgain(ssh(3, 2, reduced)), placedAgain(ssh(4, 1, full))}, reducedAccess},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -366,6 +388,16 @@ func TestRevokedAccessDoesNotReturn(t *testing.T) {
 			expect.Equal(t, "whether the report says that access is withheld", isReported, tc.want != fullAccess)
 		})
 	}
+}
+
+// The agent reverts a change that has also replaced a user's only key. The user keeps the new key.
+func TestRevertKeepsNewKey(t *testing.T) {
+	link := deliver(t,
+		declare(t, 1, placement{"ssh", 1, `{user: {name: ops, ssh_keys: [` + formerKey + `]}}`}),
+		declare(t, 2, placement{"ssh", 2, `{user: {name: ops, ssh_keys: [` + testKey + `]}}, {file: {path: /f, content: typo}}`}),
+	)
+	expectReverted(t, link, "ssh")
+	expect.Equal(t, "the keys of ops", link.saved.Declaration.Find("user:ops").User.SSHKeys, []string{testKey})
 }
 
 // The list of revocations is full when another user is dropped. It must take the new entry without growing.

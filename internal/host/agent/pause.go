@@ -146,8 +146,47 @@ func (n *node) withPause(d *resource.Declaration) *resource.Declaration {
 		return d
 	}
 	d = new(*d)
-	d.Pause = &resource.Pause{AfterBoot: h.Paused.Boot != n.Clock.Moment().Boot, Departed: h.Departed}
+	d.Pause = &resource.Pause{AfterBoot: h.Paused.Boot != n.Clock.Moment().Boot, Departed: h.Departed, NewKeys: h.newKeys()}
 	return d
+}
+
+// A KeyChange says how the declared SSH keys of a user have changed.
+type KeyChange struct {
+	Added    []string `json:"added,omitempty"` // lines of authorized_keys
+	LosesKey bool     `json:"loses_key,omitempty"`
+}
+
+// keyChangesAfter returns the value of KeyChanges once d has replaced the declaration in effect.
+func (h PersistedState) keyChangesAfter(d *resource.Declaration) (changes map[string]KeyChange) {
+	oldUsers := usersByName(h.Declaration)
+	for name, user := range usersByName(d) {
+		earlier, oldKeys := h.KeyChanges[name], oldUsers[name].SSHKeys
+		change := KeyChange{LosesKey: earlier.LosesKey || resource.LosesKey(oldKeys, user.SSHKeys)}
+		for _, line := range user.SSHKeys {
+			if !resource.HasKey(oldKeys, line) || resource.HasKey(earlier.Added, line) {
+				change.Added = append(change.Added, line)
+			}
+		}
+		if !change.LosesKey && len(change.Added) == 0 {
+			continue
+		}
+		if changes == nil {
+			changes = map[string]KeyChange{}
+		}
+		changes[name] = change
+	}
+	return changes
+}
+
+// newKeys returns the value of resource.Pause.NewKeys.
+func (h PersistedState) newKeys() map[string][]string {
+	keys := map[string][]string{}
+	for name, change := range h.KeyChanges {
+		if change.LosesKey {
+			keys[name] = change.Added
+		}
+	}
+	return keys
 }
 
 // departedAfter returns the value of Departed once d has replaced the newest declaration.
@@ -167,8 +206,11 @@ func (h PersistedState) departedAfter(d *resource.Declaration) []resource.Ref {
 // noteApplied updates what a paused apply needs to know, after a complete apply with the report r.
 func (n *node) noteApplied(r resource.Report) {
 	h := n.state
-	if h.Paused == nil && len(h.Departed) == 0 {
+	if h.Paused == nil && len(h.Departed)+len(h.KeyChanges) == 0 {
 		return
+	}
+	if h.Paused == nil && r.Generation >= h.Newest {
+		h.KeyChanges = nil
 	}
 	if h.Paused != nil {
 		h.Paused = &PausedState{Boot: n.Clock.Moment().Boot, Confirm: h.Paused.Confirm}

@@ -45,6 +45,7 @@ func (h PersistedState) withDeclaration(sentDecl, earlierDecl *resource.Declarat
 		}
 		d = sentDecl.Reverting(earlierDecl, ids)
 		keepStopped(d, sentDecl)
+		keepNewKeys(d, sentDecl)
 	}
 	h.Declaration, h.Withheld = d.WithoutRevoked(h.Revocations)
 	h.Delivered = nil

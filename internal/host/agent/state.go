@@ -54,6 +54,8 @@ type PersistedState struct {
 	// Departed lists the resources that are still to be removed because their placement has left the
 	// node. A drain waits for that, so a pause does not keep them.
 	Departed []resource.Ref `json:"departed,omitempty"`
+	// KeyChanges says, by user name, how the declared SSH keys have changed since the last apply without a pause.
+	KeyChanges map[string]KeyChange `json:"key_changes,omitempty"`
 }
 
 // A PendingConfirm tracks changes that are reverted unless the agent reaches the control plane
@@ -161,6 +163,7 @@ func (h PersistedState) Accept(d resource.Declaration, now Moment) (PersistedSta
 	// in effect from them and d.
 	next.Reverts, next.Revocations = h.standingReverts(&d), h.revocationsAfter(&d)
 	next = next.withDeclaration(&d, h.Declaration)
+	next.KeyChanges = h.keyChangesAfter(next.Declaration)
 
 	// Decide whether the changes are to be reverted unless the agent can reach the control plane after
 	// applying them. That always holds for the second attempt at a change that was reverted before.

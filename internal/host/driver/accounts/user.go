@@ -96,7 +96,7 @@ const removalExpiry = "2"
 // does not exist.
 func (d *Driver) PutUser(want *resource.User, current resource.State) error {
 	if len(want.RevokedKeys) > 0 {
-		return d.removeKeys(want.Name, want.RevokedKeys)
+		return d.replaceKeys(want.Name, want.RevokedKeys, want.NewKeys)
 	}
 	err := d.checkPrerequisites(want)
 	if err != nil {

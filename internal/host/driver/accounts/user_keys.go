@@ -383,8 +383,9 @@ func (d *Driver) RevokeKeys(o resource.Owned, declared []string) (bool, error) {
 	return u.keepOnlyKeys(declared)
 }
 
-// removeKeys removes those of a user's SSH keys that have one of the given identities, and keeps the others.
-func (d *Driver) removeKeys(name string, identities []string) error {
+// replaceKeys removes those of a user's SSH keys that have one of the given identities, and keeps the others. It
+// then adds those of newKeys that the user lacks.
+func (d *Driver) replaceKeys(name string, identities, newKeys []string) error {
 	u, err := d.findUser(name)
 	if err != nil {
 		return err
@@ -394,8 +395,15 @@ func (d *Driver) removeKeys(name string, identities []string) error {
 	}
 	text, _, _ := u.readKeys() // keepOnlyKeys deals with a failure
 	isRevoked := func(line string) bool { return slices.Contains(identities, resource.KeyIdentity(line)) }
-	_, err = u.keepOnlyKeys(slices.DeleteFunc(strings.Split(text, "\n"), isRevoked))
-	return err
+	kept := slices.DeleteFunc(strings.Split(strings.TrimSpace(text), "\n"), isRevoked)
+	if _, err := u.keepOnlyKeys(kept); err != nil {
+		return err
+	}
+	missing := slices.DeleteFunc(slices.Clone(newKeys), func(line string) bool { return resource.HasKey(kept, line) })
+	if len(missing) == 0 {
+		return nil
+	}
+	return u.writeKeys(strings.TrimSpace(strings.Join(slices.Concat(kept, missing), "\n")) + "\n")
 }
 
 // keepOnlyKeys removes all but the allowed keys from authorized_keys, and reports whether there was
