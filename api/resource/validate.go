@@ -55,6 +55,9 @@ func (d *Declaration) validateResources() (errs []FieldError) {
 	for i := range d.Resources {
 		declared[d.Resources[i].Ref().withUnitName()] = true
 	}
+	// A cycle needs a resource that depends on a later one. Most declarations have none, and so need no graph.
+	pointsForward := false
+	isLater := func(ref Ref) bool { _, found := earlier[ref]; return !found }
 	for i := range d.Resources {
 		r := &d.Resources[i]
 		current = i
@@ -74,10 +77,12 @@ func (d *Declaration) validateResources() (errs []FieldError) {
 		d.checkRefs("after", r.After, declared, report)
 		d.checkRefs(string(r.Kind())+".restart_on", r.RestartOn(), declared, report)
 		d.checkRefs(string(r.Kind())+".reload_on", r.ReloadOn(), declared, report)
-		d.checkParents(i, paths, report)
+		reordersPaths := d.checkParents(i, paths, report)
+		namesLater := slices.ContainsFunc(r.After, isLater) || slices.ContainsFunc(r.RestartOn(), isLater) || slices.ContainsFunc(r.ReloadOn(), isLater)
+		pointsForward = pointsForward || reordersPaths || namesLater
 		earlier[ref] = i
 	}
-	if len(errs) > 0 {
+	if len(errs) > 0 || !pointsForward {
 		return errs
 	}
 	return newWrittenGraph(d.Resources).cycleErrors(d)
@@ -136,11 +141,12 @@ func (d *Declaration) indexPaths() map[string]int {
 
 // checkParents compares resource i with the declared resources at its parent paths. The resource must
 // not be below a file or link. Below an absent directory, it must be absent too.
-// paths is the result of indexPaths.
-func (d *Declaration) checkParents(i int, paths map[string]int, report reportFunc) {
+// paths is the result of indexPaths. The result is true if a parent is declared later or is absent, so that the
+// two may not be applied in the declared order.
+func (d *Declaration) checkParents(i int, paths map[string]int, report reportFunc) (reorders bool) {
 	p := d.Resources[i].Path()
 	if !path.IsAbs(p) {
-		return
+		return false
 	}
 	for dir := path.Dir(p); dir != "/"; dir = path.Dir(dir) {
 		k, declared := paths[dir]
@@ -148,6 +154,7 @@ func (d *Declaration) checkParents(i int, paths map[string]int, report reportFun
 			continue
 		}
 		child, parent := &d.Resources[i], &d.Resources[k]
+		reorders = reorders || k > i || parent.Absent
 		switch {
 		case parent.Absent:
 			if !child.Absent {
@@ -157,6 +164,7 @@ func (d *Declaration) checkParents(i int, paths map[string]int, report reportFun
 			report(child.Kind().keyField(), "is below %s, which resources[%d] declares as a %s", dir, k, parent.Kind())
 		}
 	}
+	return reorders
 }
 
 // validateFields validates r by itself. values is the Values of its declaration.
