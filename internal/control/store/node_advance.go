@@ -61,12 +61,13 @@ func (s TargetShare) hasPlacements() bool {
 
 // AllowsState reports whether the target blueprint allows the node to enter a state. The blueprint must
 // already show that state, because only the blueprint records what runs on the node. It has no say if
-// there is none and none is about to be created, or if planning is disabled and the node is empty.
+// there is none and none is about to be created. While planning is disabled, an empty node needs it only
+// for a drain, which uses the disruption budget.
 func (s TargetShare) AllowsState(state api.NodeState) bool {
 	if !s.planned || s.State() == state {
 		return true
 	}
-	return !s.planning && !s.hasPlacements()
+	return state != api.NodeQuiesced && !s.planning && !s.hasPlacements()
 }
 
 // AllowsDecommission reports whether the target blueprint has nothing left on the node n that must be moved first.

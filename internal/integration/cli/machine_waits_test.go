@@ -19,6 +19,24 @@ func TestBudgetCountsWithoutModules(t *testing.T) {
 	f.Eventually("machine ls", `web2 .* drained`)
 }
 
+// Only the planner can give a drain its share of the disruption budget, so even an empty node waits while planning is paused.
+func TestDrainOfEmptyNodeWaitsForPlanning(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	f.Succeed("rollout budget set --max-unavailable 1")
+	f.Succeed("machine drain web1 --yes" + clitest.Wait)
+	f.Succeed("admin blueprint disable --reason test")
+	f.Succeed("machine drain web2 --yes")
+
+	// The task that returns web1 to service has also considered the earlier drain of web2.
+	f.Succeed("machine uncordon web1 --yes")
+	f.Eventually("machine ls", `web1 .* in_service`)
+	f.Succeed("machine ls", `web2 .* draining`)
+
+	f.Succeed("admin blueprint enable")
+	f.Eventually("machine ls", `web2 .* drained`)
+}
+
 // The previews of an expunge and of a factory reset say what happens to the machine's power, and whether its firewall service stops.
 func TestPreviewsTellOfPowerAndServices(t *testing.T) {
 	t.Parallel()
