@@ -185,6 +185,7 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	}
 	if n.Declaration != nil {
 		q.service.generations.raise(q.by.NodeID, n.Generation)
+		q.dropPauseFields(n.Declaration)
 		if err := q.guardNewMeanings(ctx, n.Declaration); err != nil {
 			return a, false, err
 		}

@@ -5,6 +5,7 @@ import (
 	"reflect"
 	"slices"
 
+	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/planning"
@@ -84,4 +85,16 @@ func (q *Poll) findApplied(from *db.ReadTx) (map[resource.Ref]resource.Resource,
 		}
 	}
 	return applied, nil
+}
+
+// dropPauseFields leaves out of d what only a paused agent needs, if the polling agent cannot be paused. Such an
+// agent rejects the whole declaration if a part has a field that it does not know.
+func (q *Poll) dropPauseFields(d *resource.Declaration) {
+	if q.request.Capability >= api.PauseCapability {
+		return
+	}
+	d.Parts = slices.Clone(d.Parts)
+	for i := range d.Parts {
+		d.Parts[i].Moving = false
+	}
 }

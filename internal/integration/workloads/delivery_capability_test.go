@@ -74,3 +74,21 @@ func TestOlderAgentGetsNoNewFileWithoutContents(t *testing.T) {
 		}
 	})
 }
+
+// An agent of 0.1.0 rejects a declaration in which a part has an unknown field, such as the mark of a live hand-over.
+func TestOlderAgentGetsNoMovingMark(t *testing.T) {
+	forEachMixedNode(t, func(n *mixedNode) {
+		n.plan(2, "v2")
+		d := fileDeclaration("/etc/web", "v2")
+		d.Generation = 2
+		d.Parts = []resource.Part{{ID: "p1", Module: "web", Resources: []resource.Ref{"file:/etc/web"}, Moving: true}}
+		expect.NoError(n, "PublishDeclaration", n.s.Planning.PublishDeclaration(n.Context(), StartTime, api.SystemCaller, n.id, n.target.ID, d))
+
+		isMarked := func(capability int) bool {
+			answer := pollWithoutWaiting(n, n.s.Delivery, api.Caller{NodeID: n.id}, api.LinkPoll{Capability: capability})
+			return answer.Declaration.Parts[0].Moving
+		}
+		expect.Equal(n, "the mark for an agent of 0.1.0", isMarked(api.MinCapability), false)
+		expect.Equal(n, "the mark for a current agent", isMarked(api.Capability), true)
+	})
+}
