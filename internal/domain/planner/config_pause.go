@@ -29,7 +29,8 @@ func (p *plan) revokeAhead() {
 		}
 		for at := range n.planned.Placements {
 			pl := &n.planned.Placements[at]
-			mayChange := anyHeld || n.isConfigPaused() || pl.Keys != nil || pl.Unselected
+			isAhead := pl.Keys != nil || pl.Unselected
+			mayChange := anyHeld || n.isConfigPaused() || isAhead
 			if mayChange && pl.InDeclaration() && p.versionOf(pl) != nil {
 				p.revokeAheadFrom(n, at)
 			}
