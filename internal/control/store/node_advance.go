@@ -61,13 +61,14 @@ func (s TargetShare) hasPlacements() bool {
 
 // AllowsState reports whether the target blueprint allows the node to enter a state. The blueprint must
 // already show that state, because only the blueprint records what runs on the node. It has no say if
-// there is none and none is about to be created. While planning is disabled, an empty node needs it only
-// for a drain, which uses the disruption budget.
+// there is none and none is about to be created. While planning is disabled, an empty node needs an existing
+// blueprint only for a drain, which uses the disruption budget.
 func (s TargetShare) AllowsState(state api.NodeState) bool {
 	if !s.planned || s.State() == state {
 		return true
 	}
-	return state != api.NodeQuiesced && !s.planning && !s.hasPlacements()
+	needsBudget := state == api.NodeQuiesced && s.target != nil
+	return !needsBudget && !s.planning && !s.hasPlacements()
 }
 
 // AllowsDecommission reports whether the target blueprint has nothing left on the node n that must be moved first.
