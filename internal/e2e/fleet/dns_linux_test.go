@@ -160,11 +160,15 @@ type dnsFleet struct {
 	release  string       // of the web module
 }
 
+func dnsDebian(t *testing.T) string {
+	return debianWithRepository(t, "bookworm", "knot knot-dnsutils systemd-resolved iproute2 curl dnsmasq")
+}
+
 // Clients find the replicas of a web module by name. No request fails during a planned change, and the
 // answers outlast the control plane.
 func TestPlacedDNS(t *testing.T) {
 	testbed.Part(t, "modules")
-	root := debianWithRepository(t, "bookworm", "knot knot-dnsutils systemd-resolved iproute2 curl")
+	root := dnsDebian(t)
 	if !inNamespace(t) {
 		return
 	}
@@ -398,4 +402,54 @@ func (f *dnsFleet) testModuleRemoval() {
 	expect.Equal(f.T, "the resolv.conf of another machine", f.machines[2].mustExec("cat", "/etc/resolv.conf"), originalResolvConf)
 	expect.NotContains(f.T, "resolvectl status", f.resolved.mustExec("resolvectl", "status"), "muster-dns")
 	f.wantUpstream(f.resolved, firstUpstream)
+}
+
+// dnsmasq listens on all addresses, so the module cannot run. It must leave port 53 alone while dnsmasq restarts, also
+// in a boot, and start once the operator has followed its advice.
+func TestPlacedDNSBesideDnsmasq(t *testing.T) {
+	testbed.Part(t, "modules")
+	root := dnsDebian(t)
+	if !inNamespace(t) {
+		return
+	}
+	f := newRealFleet(t)
+	f.debian, f.syncs, f.checkPause = root, true, costlyCheckPause
+	m := f.addMachine(0)
+	m.mustExec("sh", "-c", "apt-get update && apt-get install -y dnsmasq && systemctl start dnsmasq")
+	m.enroll(nil)
+	f.addShippedModule("dns")
+	f.waitUntil("systemd retries the module's server", func() bool { return m.dnsRestarts() > 0 })
+
+	m.mustExec("systemctl", "stop", "dnsmasq")
+	m.startDnsmasqLate()
+
+	m.mustExec("systemctl", "disable", "dnsmasq")
+	m.powerOff()
+	m.powerOn()
+	m.startDnsmasqLate()
+
+	f.awaitWarning("dns", "PORT_TAKEN")
+	m.mustExec("sh", "-c", "echo bind-dynamic >>/etc/dnsmasq.conf && systemctl restart dnsmasq")
+	f.waitUntil("the module's server runs", m.runsFleetDNS)
+	m.mustExec("systemctl", "restart", "dnsmasq")
+	f.awaitWarningCleared("dns", "PORT_TAKEN")
+}
+
+// startDnsmasqLate starts dnsmasq after the module's server has had the chance to take the free port.
+func (m *realMachine) startDnsmasqLate() {
+	m.Helper()
+	before := m.dnsRestarts()
+	m.waitUntil("the module's server has tried to start", func() bool { return m.runsFleetDNS() || m.dnsRestarts() >= before+2 })
+	m.mustExec("systemctl", "start", "dnsmasq")
+}
+
+// dnsRestarts returns how often systemd has restarted the module's server in this boot. The unit's own counter
+// would not do, because the agent resets it.
+func (m *realMachine) dnsRestarts() int {
+	return strings.Count(m.mustExec("journalctl", "--boot", "--output=cat", "--unit=muster-dns"), "Scheduled restart job")
+}
+
+func (m *realMachine) runsFleetDNS() bool {
+	state, _ := m.exec("systemctl", "is-active", "muster-dns") // it fails for every other state
+	return state == "active"
 }

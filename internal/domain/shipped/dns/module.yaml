@@ -7,6 +7,8 @@ base: true
 place: {each_node: true}
 needs: {service_manager: systemd, package_manager: apt}
 dns: {domain: fleet.internal, ttl: 5s}
+health:
+  warnings: [sh, /etc/muster-dns/port.sh, warnings]
 resources:
 - package: {name: knot}
 - package: {name: iproute2}
@@ -32,6 +34,7 @@ resources:
           file: /etc/muster-dns/zone
           zonefile-sync: -1
           journal-content: none
+- file: {path: /etc/muster-dns/port.sh, source: port.sh, mode: "0755"}
 - file: {path: /etc/muster-dns/resolver.sh, source: resolver.sh, mode: "0755"}
 - file:
     path: /etc/systemd/system/muster-dns-resolver.service
@@ -72,11 +75,13 @@ resources:
       CapabilityBoundingSet=CAP_NET_BIND_SERVICE CAP_SETPCAP
       NoNewPrivileges=yes
       RuntimeDirectory=muster-dns
+      ExecStartPre=+/etc/muster-dns/port.sh check
       ExecStart=/usr/sbin/knotd --config /etc/muster-dns/knot.conf
       ExecStartPost=+/etc/muster-dns/resolver.sh add {{ dns.domain }}
       ExecReload=/usr/sbin/knotc --socket /run/muster-dns/knot.sock --blocking --timeout 10 zone-reload {{ dns.domain }}
       ExecStopPost=+/etc/muster-dns/resolver.sh remove
       Restart=always
+      RestartSec=1
       [Install]
       WantedBy=multi-user.target
       Also=muster-dns-resolver.service
@@ -84,4 +89,4 @@ resources:
     name: muster-dns
     restart_on: ["file:/etc/systemd/system/muster-dns.service", "file:/etc/muster-dns/knot.conf", "file:/etc/muster-dns/resolver.sh"]
     reload_on: ["file:/etc/muster-dns/zone"]
-  after: ["package:knot", "package:iproute2", "file:/etc/systemd/system/muster-dns-resolver.service", "file:/etc/systemd/system/muster-dns-resolver.path"]
+  after: ["package:knot", "package:iproute2", "file:/etc/muster-dns/port.sh", "file:/etc/systemd/system/muster-dns-resolver.service", "file:/etc/systemd/system/muster-dns-resolver.path"]
