@@ -1,8 +1,10 @@
 package shipped
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -227,5 +229,63 @@ failover()`
 		if got := allButTheSecond.ReplaceAllString(string(out), ""); got != want {
 			t.Errorf("with %s, the primary was killed at second %q, want %q", situation, got, want)
 		}
+	}
+}
+
+// A former primary accepts no connections after pg_rewind, until it has replayed WAL up to the time of the rewind. It is copied
+// afresh if one of those files is neither in its own directory nor on the primary. Here, timeline 2 begins in file 5, and the
+// standby must replay files 4 to 7.
+func TestRewoundPostgresIsCopiedIfItsWALIsGone(t *testing.T) {
+	// The program runs three rounds of the service. Every query of the local server fails.
+	const program = `import sys, types
+sys.modules["yaml"] = sys
+exec(open("postgres/replica.py").read().split("if os.getuid() == 0")[0])
+data, oldest, rounds = sys.argv[1], int(sys.argv[2]), iter(range(3))
+read_config = lambda: {"scope": "db", "name": "b", "postgresql": {"bin_dir": "", "data_dir": data}}
+get = {"/patroni": {"state": "starting"}, "/cluster": {"members": [{"name": "a", "role": "leader", "host": "a"}]}}.get
+def sql(query, host=None):
+    if not host:
+        raise OSError("the database system is not yet accepting connections")
+    return [f"{oldest:016X}"]
+def run(command, **options):
+    if "reinit" in command:
+        sys.exit(0)
+    return types.SimpleNamespace(stdout="""Latest checkpoint's REDO location:    0/4083640
+Minimum recovery ending location:     0/7003240
+Min recovery ending loc's timeline:   2
+""")
+time.sleep, subprocess.run = lambda seconds: next(rounds), run
+try:
+    repair()
+except StopIteration:
+    pass`
+	type file struct{ timeline, number int }
+	for _, c := range []struct {
+		name     string
+		local    []file
+		oldest   string // the number of the primary's oldest file
+		wantCopy bool
+	}{
+		{name: "all files are here", local: []file{{1, 4}, {2, 5}, {2, 6}, {2, 7}}, oldest: "9"},
+		{name: "the primary has the rest", local: []file{{1, 4}, {2, 5}}, oldest: "6"},
+		{name: "a file is gone", local: []file{{1, 4}, {2, 5}, {2, 7}}, oldest: "7", wantCopy: true},
+		{name: "a file is here only in its diverged form", local: []file{{1, 4}, {1, 5}, {2, 6}, {2, 7}}, oldest: "6", wantCopy: true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			data := t.TempDir()
+			wal := filepath.Join(data, "pg_wal")
+			expect.NoError(t, "os.Mkdir", os.Mkdir(wal, 0o700))
+			history := []byte("1\t0/508DCB8\tno recovery target specified\n")
+			expect.NoError(t, "os.WriteFile", os.WriteFile(filepath.Join(wal, "00000002.history"), history, 0o600))
+			for _, f := range c.local {
+				name := fmt.Sprintf("%08X%016X", f.timeline, f.number)
+				expect.NoError(t, "os.WriteFile", os.WriteFile(filepath.Join(wal, name), nil, 0o600))
+			}
+			out, err := exec.Command(testbed.Program(t, "python3"), "-c", program, data, c.oldest).CombinedOutput()
+			if err != nil {
+				t.Fatalf("%v: %s", err, out)
+			}
+			expect.Equal(t, "whether the standby is copied", strings.Contains(string(out), "copying it afresh"), c.wantCopy)
+		})
 	}
 }

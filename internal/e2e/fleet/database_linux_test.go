@@ -265,6 +265,8 @@ func TestPlacedDatabase(t *testing.T) {
 		{name: "absence within the limit", writing: true, run: f.testShortAbsence},
 		{name: "absence beyond the limit", writing: true, run: f.testLongAbsence},
 		{name: "invalid slot in use", writing: true, run: f.testInvalidSlot},
+		{name: "hanging standby beyond the limit", writing: true, run: f.testHangingStandby},
+		{name: "diverged primary beyond the limit", writing: true, run: f.testDivergedPrimary},
 		{name: "drain of the primary", writing: true, run: f.testPrimaryDrain},
 	})
 }
@@ -445,6 +447,44 @@ func (f *databaseFleet) testInvalidSlot() {
 	})
 	primary.mustExec("systemctl", "kill", "--signal=CONT", "--kill-whom=main", "postgres-repair")
 	f.awaitSlots(primary)
+}
+
+// A standby stops reading, and its slot passes the limit before wal_sender_timeout ends the connection. The checkpoint
+// that gives up the slot must finish, or WAL would fill the primary's disk.
+func (f *databaseFleet) testHangingStandby() {
+	primary, _, standby := f.awaitRoles()
+	f.query(primary, "alter system set wal_sender_timeout = 0") // a slow machine may need longer to pass the limit
+	f.query(primary, "select pg_reload_conf()")
+	receiver := f.query(standby, "select pid from pg_stat_wal_receiver")
+	h := siteHost{standby, f.guide}
+	h.sh("kill -STOP " + receiver)
+	f.fillWAL(primary, 25)
+	f.waitUntil("a checkpoint finishes", func() bool { return f.query(primary, "checkpoint; select 1") == "1" })
+	siteHost{primary, f.guide}.sh("journalctl -u patroni | grep 'to release replication slot'")
+	h.sh("kill -CONT " + receiver)
+	f.query(primary, "alter system reset wal_sender_timeout")
+	f.query(primary, "select pg_reload_conf()")
+	f.awaitSlots(primary)
+}
+
+// A primary loses power with WAL that no standby has, and returns when its successor has removed the WAL that follows
+// the failover. pg_rewind succeeds, but the server can never finish its recovery, so it must be copied afresh.
+func (f *databaseFleet) testDivergedPrimary() {
+	primary, synchronous, _ := f.awaitRoles()
+	primary.setCable(false)
+	const diverge = "set synchronous_commit = local; create table diverged (); select 1"
+	expect.Equal(f.T, "the output of a write that no standby gets", f.query(primary, diverge), "1")
+	f.query(primary, "checkpoint")
+	primary.powerOff()
+	f.waitUntil("the synchronous standby takes writes", func() bool { return f.query(synchronous, "select not pg_is_in_recovery()") == "t" })
+	f.waitUntil("the new primary has removed WAL that the old one needs", func() bool {
+		f.fillWAL(synchronous, 5)
+		return f.query(synchronous, "select count(*) > 0 from pg_replication_slots where not active and wal_status = 'lost'") == "t"
+	})
+	primary.powerOn()
+	siteHost{primary, f.guide}.await("journalctl --boot -u postgres-repair | grep 'copying it afresh'")
+	f.awaitRoles()
+	expect.Equal(f.T, "whether the diverged table is gone", f.query(primary, "select to_regclass('diverged') is null"), "t")
 }
 
 // fillWAL fills WAL files of 16 MB, and lets the primary remove those that it need not keep.

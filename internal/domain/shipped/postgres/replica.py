@@ -149,6 +149,13 @@ def replace_invalid_slots(cluster):
             END $$""")
 
 
+def unblock_checkpoint():
+    """A checkpoint ends the WAL sender of a slot that is beyond the limit, and waits for it. If the receiver hangs, the
+    sender of PostgreSQL 17 blocks for good on its last message, and no WAL is removed. A second signal ends it."""
+    sql("SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE wal_status = 'unreserved' AND EXISTS"
+        " (SELECT FROM pg_stat_activity WHERE backend_type = 'checkpointer' AND wait_event = 'ReplicationSlotDrop')")
+
+
 def release_former_slots():
     """Patroni keeps a removed replica's slot as long as an absent one's, but its WAL is of no use."""
     with open("/etc/patroni/placements") as f:
@@ -158,17 +165,45 @@ def release_former_slots():
         " AND right(slot_name, 12) <> ALL ('{" + placed + "}')")
 
 
-def missing_wal(primary):
-    """Returns this standby's position, if the primary no longer has the WAL that follows it."""
-    position = sql("SELECT pg_last_wal_replay_lsn() - '0/0' WHERE pg_is_in_recovery()"
-                   " AND NOT EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming')")
-    if not position:
-        return None
+def parse_position(text):
+    high, low = text.split("/")
+    return (int(high, 16) << 32) + int(low, 16)
+
+
+def first_gap():
+    """Returns the position of the first WAL file that this standby lacks, of those that it must replay before it
+    accepts connections. pg_rewind succeeds although the primary has removed some of them."""
+    config = read_config()["postgresql"]
+    command = [config["bin_dir"] + "/pg_controldata", config["data_dir"]]
+    output = subprocess.run(command, env={"LC_ALL": "C"}, timeout=10, check=True, capture_output=True, text=True).stdout
+    control = dict(re.findall(r"(.+?): +(.*)", output))
+    start = parse_position(control["Latest checkpoint's REDO location"])
+    end = parse_position(control["Minimum recovery ending location"])
+    latest = int(control["Min recovery ending loc's timeline"])
+    wal = config["data_dir"] + "/pg_wal/"
+    ends = []  # of the earlier timelines, oldest first
+    if latest > 1:
+        with open(f"{wal}{latest:08X}.history") as f:
+            ends = re.findall(r"^(\d+)\t(\S+)", f.read(), re.MULTILINE)
+    for position in range(start - start % SEGMENT, end, SEGMENT):
+        # The file in which a timeline ends must come from the next timeline.
+        timeline = next((int(t) for t, at in ends if parse_position(at) >= position + SEGMENT), latest)
+        if not os.path.exists(f"{wal}{timeline:08X}{position >> 32:08X}{position % (1 << 32) // SEGMENT:08X}"):
+            return position
+    return None
+
+
+def stalled_position():
+    """Returns how far this standby has replayed, unless it streams."""
+    rows = sql("SELECT pg_last_wal_replay_lsn() WHERE pg_is_in_recovery()"
+               " AND NOT EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming')")
+    return parse_position(rows[0]) if rows else None
+
+
+def has_removed_wal(primary, position):
     oldest = sql("SELECT min(substr(name, 9) COLLATE \"C\") FROM pg_ls_waldir()"
                  " WHERE name ~ '^[0-9A-F]{24}$' AND NOT pg_is_in_recovery()", primary["host"])
-    if oldest and int(position[0]) < (int(oldest[0][:8], 16) << 32) + int(oldest[0][8:], 16) * SEGMENT:
-        return position[0]
-    return None
+    return bool(oldest) and position < (int(oldest[0][:8], 16) << 32) + int(oldest[0][8:], 16) * SEGMENT
 
 
 def repair():
@@ -179,12 +214,17 @@ def repair():
         position = None
         try:
             cluster, config = get("/cluster"), read_config()
-            replace_invalid_slots(cluster)
+            is_starting = get("/patroni")["state"] == "starting"  # it answers no query yet
+            if not is_starting:
+                replace_invalid_slots(cluster)
             primary = find(cluster, "leader")
             if primary and primary["name"] == config["name"]:
+                unblock_checkpoint()
                 release_former_slots()
             elif primary and not cluster.get("pause"):
-                position = missing_wal(primary)
+                needed = first_gap() if is_starting else stalled_position()
+                if needed and has_removed_wal(primary, needed):
+                    position = needed
             if position and position == earlier:
                 print("the primary no longer has the WAL that this standby needs; copying it afresh", flush=True)
                 subprocess.run(["patronictl", "-c", CONFIG, "reinit", "--force", config["scope"], config["name"]], timeout=60)
