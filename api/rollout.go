@@ -199,13 +199,15 @@ type UndoneVersion struct {
 	// RevokedKeys lists the SSH keys that this version removed. They stay removed: placements that
 	// return to an older version do not get these keys back.
 	RevokedKeys []resource.Access `json:"revoked_keys,omitempty"`
-	// Keys holds the SSH keys that this version declares. A user who has lost a key keeps these instead. It is
-	// nil if muster 0.1.0 undid the version.
-	Keys *DeclaredKeys `json:"keys,omitempty"`
+	// Keys holds the SSH keys that this version declares, followed by those of each older version from which the
+	// module has gone further back. A user who has lost a key keeps these instead. It is empty if muster 0.1.0
+	// undid the version.
+	Keys []DeclaredKeys `json:"keys,omitempty"`
 }
 
 // DeclaredKeys holds the SSH keys that a version of a module declares.
 type DeclaredKeys struct {
+	Version int64 `json:"version"`
 	// Users has the lines of authorized_keys by user name. Names and lines are templates.
 	Users map[string][]string `json:"users,omitempty"`
 	// Values has the module's defaults for the values that those templates use.
@@ -219,6 +221,8 @@ type ReplacedKeys struct {
 	// Users has all lines of authorized_keys for each user who has lost a key. Names and lines are templates
 	// in which only the labels and values are filled in.
 	Users map[string][]string `json:"users"`
+	// Inputs has those of the labels and values that the placement itself has yet to get.
+	Inputs map[string]string `json:"inputs,omitempty"`
 }
 
 // Accepted returns a copy of u that no longer needs an operator's attention.

@@ -60,9 +60,13 @@ func WithoutAccess(resources []resource.Resource, revoked []resource.Access) ([]
 // undoneVersion is the version that the module leaves. olderKeys are the keys that the older versions
 // grant. earlierUndone is the previous value of api.Rollout.Undone, or nil.
 func Undo(earlierUndone *api.UndoneVersion, undoneVersion *module.Module, olderKeys []resource.Access) api.UndoneVersion {
-	u := api.UndoneVersion{Version: undoneVersion.Version, Keys: declaredKeys(undoneVersion)}
+	u := api.UndoneVersion{Version: undoneVersion.Version, Keys: []api.DeclaredKeys{declaredKeys(undoneVersion)}}
 	if earlierUndone != nil && earlierUndone.Version > undoneVersion.Version {
 		u = *earlierUndone
+		if len(u.Keys) > 0 {
+			isSuperseded := func(keys api.DeclaredKeys) bool { return keys.Version <= undoneVersion.Version }
+			u.Keys = append(slices.DeleteFunc(slices.Clone(u.Keys), isSuperseded), declaredKeys(undoneVersion))
+		}
 	}
 	kept, revoked := Keys(undoneVersion), u.RevokedKeys
 	u.RevokedKeys = nil

@@ -19,7 +19,9 @@ type KeyChange struct {
 	Current *module.Module     // the version that the placement runs
 	Wanted  *module.Module     // the version whose keys it should have, which may be the same
 	Undone  *api.UndoneVersion // may be nil
-	// Variable returns the wanted label or value of the node, or "" if the node has none.
+	// Due has the new labels and values that must not wait for their rollout to reach the placement.
+	Due map[string]string
+	// Variable returns a label or value of the node, or "" if the node has none.
 	Variable func(name string) string
 }
 
@@ -29,12 +31,19 @@ func (c KeyChange) Apply(p *api.BlueprintPlacement) *api.ReplacedKeys {
 	if len(granted) == 0 {
 		return nil
 	}
-	wanted, version := fillKeys(declaredKeys(c.Wanted), c.Variable), c.Wanted.Version
-	if u := c.Undone; u != nil && u.Keys != nil && u.Version > version {
-		maps.Copy(wanted, replacements(wanted, fillKeys(u.Keys, c.Variable)))
-		version = u.Version
-	}
-	next := &api.ReplacedKeys{Version: max(version, p.Version), Users: map[string][]string{}}
+	next := &api.ReplacedKeys{Users: map[string][]string{}, Inputs: map[string]string{}}
+	wanted, version := c.wantedKeys(func(name string) string {
+		pinned, isPinned := p.Inputs[name]
+		if !isPinned {
+			return c.Variable(name)
+		}
+		value := c.inputForKeys(p, name)
+		if value != pinned {
+			next.Inputs[name] = value
+		}
+		return value
+	})
+	next.Version = max(version, p.Version)
 	// The keys of a newer version stay until a version that is at least as new takes one of them away.
 	if old := p.Keys; old != nil && old.Version > p.Version {
 		if old.Version > version {
@@ -43,14 +52,63 @@ func (c KeyChange) Apply(p *api.BlueprintPlacement) *api.ReplacedKeys {
 		maps.Copy(next.Users, old.Users)
 		maps.Copy(granted, old.Users)
 	}
-	maps.Copy(next.Users, replacements(granted, wanted))
+	replaced := replacements(granted, wanted)
+	for _, key := range c.returningKeys() {
+		delete(replaced, key.User)
+	}
+	maps.Copy(next.Users, replaced)
 	switch {
 	case len(next.Users) == 0:
 		return nil
-	case p.Keys != nil && maps.EqualFunc(next.Users, p.Keys.Users, slices.Equal):
+	case p.Keys != nil && maps.EqualFunc(next.Users, p.Keys.Users, slices.Equal) && maps.Equal(next.Inputs, p.Keys.Inputs):
 		return p.Keys
 	}
 	return next
+}
+
+// inputForKeys returns the value that the keys of p should have for the named label or value, which is one of
+// p.Inputs. Keys that are ahead of a change stay so while it is under way, or the key that it revoked would return.
+func (c KeyChange) inputForKeys(p *api.BlueprintPlacement, name string) string {
+	if value, isDue := c.Due[name]; isDue {
+		return value
+	}
+	isUnderWay := slices.ContainsFunc(p.Changes, func(change api.InputChange) bool {
+		return change.Name == name && change.To != p.Inputs[name]
+	})
+	if isUnderWay && p.Keys != nil {
+		if value, isAhead := p.Keys.Inputs[name]; isAhead {
+			return value
+		}
+	}
+	return p.Inputs[name]
+}
+
+// wantedKeys returns the keys that each user should have, and the newest version that has decided about them.
+// It retraces the module's way back: at each step, only a user who would regain a key keeps those from before the step.
+func (c KeyChange) wantedKeys(variable func(name string) string) (wanted map[string][]string, version int64) {
+	var steps []api.DeclaredKeys
+	if c.Undone != nil {
+		isNotNewer := func(keys api.DeclaredKeys) bool { return keys.Version <= c.Wanted.Version }
+		steps = slices.DeleteFunc(slices.Clone(c.Undone.Keys), isNotNewer)
+	}
+	steps = append(steps, declaredKeys(c.Wanted))
+	wanted = fillKeys(steps[0], variable)
+	for _, step := range steps[1:] {
+		older := fillKeys(step, variable)
+		maps.Copy(older, replacements(older, wanted))
+		wanted = older
+	}
+	return wanted, steps[0].Version
+}
+
+// returningKeys returns the keys that an undone version has revoked from the current one, and that the wanted version,
+// which is newer than both, declares again. An agent of 0.1.0 withholds these until the placement has that version.
+// Their users must keep the keys that they have until then, or they would have none.
+func (c KeyChange) returningKeys() []resource.Revocation {
+	if c.Undone == nil || c.Wanted.Version <= c.Undone.Version {
+		return nil
+	}
+	return c.Undone.Revocations(c.Current.Version, Keys(c.Wanted))
 }
 
 // replacements returns the wanted keys of each user who has a granted key that is not wanted.
@@ -65,8 +123,8 @@ func replacements(granted, wanted map[string][]string) map[string][]string {
 }
 
 // declaredKeys returns the SSH keys that module version m declares.
-func declaredKeys(m *module.Module) *api.DeclaredKeys {
-	keys := &api.DeclaredKeys{Users: map[string][]string{}, Values: map[string]string{}}
+func declaredKeys(m *module.Module) api.DeclaredKeys {
+	keys := api.DeclaredKeys{Version: m.Version, Users: map[string][]string{}, Values: map[string]string{}}
 	for i := range m.Resources {
 		u := m.Resources[i].User
 		if u == nil || m.Resources[i].Absent || len(u.SSHKeys) == 0 {
@@ -85,7 +143,7 @@ func declaredKeys(m *module.Module) *api.DeclaredKeys {
 
 // fillKeys returns the keys by user, with the labels and values of a node filled in. It leaves the other variables to
 // the renderer. nodeVariable returns a label or value of the node, or "" if the node has none.
-func fillKeys(keys *api.DeclaredKeys, nodeVariable func(name string) string) map[string][]string {
+func fillKeys(keys api.DeclaredKeys, nodeVariable func(name string) string) map[string][]string {
 	return fillUsers(keys.Users, func(name string) (string, bool) {
 		if !module.IsNodeVariable(name) {
 			return "{{ " + name + " }}", true

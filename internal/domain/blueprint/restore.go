@@ -339,7 +339,7 @@ func (r *restorer) replaceRevokedKeys(b *api.Blueprint, n *api.BlueprintNode, ro
 			continue
 		}
 		m := VersionIn(b, &p)
-		variable := func(name string) string { return cmp.Or(p.Inputs[name], n.Variables[name]) }
+		variable := func(name string) string { return n.Variables[name] }
 		keys := KeyChange{Current: m, Wanted: m, Undone: rollout.Undone, Variable: variable}.Apply(&p)
 		if keys != p.Keys {
 			n.Placements = slices.Clone(n.Placements) // the slice may be shared with the target blueprint

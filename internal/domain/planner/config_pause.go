@@ -102,30 +102,46 @@ func (mod *moduleState) cannotUpdate(n *node, pl *api.BlueprintPlacement) bool {
 // replacedKeys returns the new value of Keys for placement pl on node n.
 func (p *plan) replacedKeys(n *node, pl *api.BlueprintPlacement) *api.ReplacedKeys {
 	mod := p.moduleState(pl.Module)
-	change := blueprint.KeyChange{Current: p.versionOf(pl), Wanted: p.versionOf(pl), Undone: mod.undone()}
+	current := p.versionOf(pl)
+	change := blueprint.KeyChange{Current: current, Wanted: current, Undone: mod.undone(), Variable: n.variable}
 	isRolledBack := change.Undone != nil && change.Undone.Version > pl.Version
 	isOverdue := func(c api.InputChange) bool {
 		mr := mod.findRollout(c.Rollout)
 		return mr != nil && mr.isOverdueRevocation()
 	}
 	switch {
-	case pl.Keys != nil: // keys that are ahead of the revision have no rollout that could revoke them
+	case pl.Keys != nil && pl.Keys.Version == mod.target: // its keys have that version already
 		change.Wanted = mod.desired
 	case mod.cannotUpdate(n, pl):
 		change.Wanted = p.unheldVersion(n, pl)
-	case !isRolledBack && !slices.ContainsFunc(pl.Changes, isOverdue):
+	case pl.Keys == nil && !isRolledBack && !slices.ContainsFunc(pl.Changes, isOverdue):
 		return nil
 	}
-	change.Variable = func(name string) string {
-		if i := slices.IndexFunc(pl.Changes, func(c api.InputChange) bool { return c.Name == name }); i >= 0 {
-			return pl.Changes[i].To
+	change.Due = map[string]string{}
+	for _, c := range pl.Changes {
+		if n.isConfigPaused() || !mod.awaitsTurn(c) {
+			change.Due[c.Name] = c.To
 		}
-		if value, isPinned := pl.Inputs[name]; isPinned {
-			return value
-		}
-		return n.variable(name)
 	}
 	return change.Apply(pl)
+}
+
+// forgetUndoneKeys drops the keys that pl has from an undone version, because pl gets a newer version than the one for
+// which they were chosen. revokeAhead chooses them again in the same pass. pl must come from editPlacement.
+func (p *plan) forgetUndoneKeys(pl *api.BlueprintPlacement) {
+	undone := p.moduleState(pl.Module).undone()
+	if undone != nil && pl.Keys != nil && pl.Keys.Version == undone.Version {
+		pl.Keys = &api.ReplacedKeys{Inputs: pl.Keys.Inputs}
+	}
+}
+
+// awaitsTurn reports whether change c is left to its rollout, because that is moving or an operator has paused it.
+func (mod *moduleState) awaitsTurn(c api.InputChange) bool {
+	mr := mod.findRollout(c.Rollout)
+	if mr == nil || c.Undone {
+		return false
+	}
+	return mr.rollout.State == api.RolloutProgressing || mr.rollout.State == api.RolloutPaused
 }
 
 // isStuck reports whether the rollout of the module's version has halted or stalled.

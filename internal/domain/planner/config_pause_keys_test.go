@@ -60,6 +60,12 @@ func (f *fleet) undoApp() {
 // expectKeys compares the letters of the keys that a node's declaration grants to ann and bob, as in "ab/c".
 func (f *fleet) expectKeys(id, want string) {
 	f.t.Helper()
+	expect.Equal(f.t, "the keys of ann and bob on "+id, f.keysOn(id), want)
+}
+
+// keysOn returns the keys in a node's declaration, in the form that expectKeys describes.
+func (f *fleet) keysOn(id string) string {
+	f.t.Helper()
 	declaration := f.renderedFor(id)
 	var letters []string
 	for _, r := range declaration.Resources {
@@ -72,7 +78,7 @@ func (f *fleet) expectKeys(id, want string) {
 		}
 		letters = append(letters, word)
 	}
-	expect.Equal(f.t, "the keys of ann and bob on "+id, strings.Join(letters, "/"), want)
+	return strings.Join(letters, "/")
 }
 
 // A node that waits for a version loses the keys that the version removes. A user who loses one gets the new keys
@@ -181,6 +187,154 @@ func TestValueReplacesKeyOnPausedNode(t *testing.T) {
 		expect.Equal(t, "the app's file", f.appliedFile("n1", "/etc/app"), "v")
 		expect.Empty(t, "the revocations that would outlast the value", f.renderedFor("n1").Revocations)
 	}
+}
+
+// rolledBackFleet returns a fleet on version 1 of a keysModule, whose version 2 was rolled back. The arguments are
+// the keys of ann in those versions.
+func rolledBackFleet(t *testing.T, first, second string) *fleet {
+	f := keysFleet(t, first, "")
+	f.want(keysModule(2, second, ""))
+	f.runFor(untilRolloutFails, f.crashesOn("app", "/etc/app", "config2"))
+	f.converge()
+	f.expectVersions("11111")
+	return f
+}
+
+// expectKeysByVersion runs the fleet for some minutes. After each plan, every node must have the keys that want
+// lists for its version.
+func (f *fleet) expectKeysByVersion(want map[int64]string) {
+	f.t.Helper()
+	f.runFor(5*time.Minute, func() {
+		for _, id := range f.where("app") {
+			version := f.on("app", id).Version
+			if got := f.keysOn(id); got != want[version] {
+				f.t.Fatalf("the keys on %s with version %d: got %q, want %q", id, version, got, want[version])
+			}
+		}
+	})
+}
+
+// A version that follows a rollback brings its keys to each node in that node's turn.
+func TestKeysOfMovingRolloutWaitForUpdate(t *testing.T) {
+	for _, third := range []string{"a", "c"} {
+		t.Run("version 3 with "+third, func(t *testing.T) {
+			f := rolledBackFleet(t, "a", "b")
+			f.want(keysModule(3, third, ""))
+			f.expectKeysByVersion(map[int64]string{1: "b/", 3: third + "/"})
+			f.expectVersions("33333")
+		})
+	}
+}
+
+// An agent of 0.1.0 withholds a key that version 2 has revoked for as long as its placement has version 1. So that
+// key cannot take the place of another one ahead of the update.
+func TestKeyThatRollbackRevokedWaitsForUpdate(t *testing.T) {
+	for third, want := range map[string]string{"a": "b/", "c": "c/", "": "/"} {
+		t.Run("version 3 with "+third, func(t *testing.T) {
+			f := rolledBackFleet(t, "a", "b")
+			f.stall(keysModule(3, third, ""))
+			f.expectKeys("n1", want)
+
+			f.node("n5").Disconnected = false
+			f.expectKeysByVersion(map[int64]string{1: want, 3: third + "/"})
+			f.expectVersions("33333")
+		})
+	}
+}
+
+// When a module goes back step by step, a user keeps the keys of the step before, and none that a step has removed.
+func TestRepeatedRollbackReturnsNoKey(t *testing.T) {
+	for name, tc := range map[string]struct {
+		declared []string // the keys of ann in each version, from version 1
+		steps    []int    // the versions that an operator selects after the last one
+		want     []string // the keys of ann after each step
+	}{
+		"key added":               {[]string{"a", "b", "bc"}, []int{2, 1}, []string{"b", "b"}},
+		"first key added again":   {[]string{"a", "b", "ba"}, []int{2, 1}, []string{"b", "b"}},
+		"key replaced twice":      {[]string{"a", "b", "c"}, []int{2, 1}, []string{"c", "c"}},
+		"key added after none":    {[]string{"a", "", "c"}, []int{2, 1}, []string{"", ""}},
+		"three steps":             {[]string{"a", "b", "c", "cd"}, []int{3, 2, 1}, []string{"c", "c", "c"}},
+		"newer version has a key": {[]string{"a", "", "c", "c"}, []int{2, 1, 3}, []string{"", "", "c"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := stagedFleet(t, "", "")
+			use := func(version int) {
+				f.want(keysModule(version, tc.declared[version-1], ""))
+				f.converge()
+			}
+			for i := range tc.declared {
+				use(i + 1)
+			}
+			for i, version := range tc.steps {
+				use(version)
+				f.expectKeys("n1", tc.want[i]+"/")
+			}
+		})
+	}
+}
+
+// keyValueModule returns a keysModule in which the value "mode" supplies the key of ann, and also restarts the app.
+// It is rolled out to one node at a time.
+func keyValueModule(version int) string {
+	config := fmt.Sprint("config", version)
+	return strings.NewReplacer(config, config+" mode={{ values.mode }}", `"100%"`, `"1"`).Replace(keysModule(version, "$", ""))
+}
+
+// keyValueFleet returns a stagedFleet with version 1 of a keyValueModule.
+func keyValueFleet(t *testing.T) *fleet {
+	f := stagedFleet(t, "", "")
+	f.want(keyValueModule(1))
+	f.converge()
+	return f
+}
+
+// A value that supplies a key keeps the pace of its rollout and obeys a pause, whatever has become of the version's rollout.
+func TestKeyFromValueFollowsItsRollout(t *testing.T) {
+	for name, prepare := range map[string]func(*fleet){
+		"version rolled back": func(f *fleet) {
+			f.want(keyValueModule(2))
+			f.runFor(untilRolloutFails, f.crashesOn("app", "/etc/app", "config2"))
+			f.converge()
+		},
+		"version stalled": func(f *fleet) { f.stall(keyValueModule(2)) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := keyValueFleet(t)
+			prepare(f)
+			f.setValue("w", "n1", "n2", "n3")
+			f.plan()
+			f.expectKeys("n3", "v/")
+
+			f.operate(lifecycle.PauseRollout, isInputRollout)
+			f.runFor(15 * time.Minute)
+			f.expectKeys("n3", "v/")
+
+			f.operate(lifecycle.ResumeRollout, isInputRollout)
+			f.runFor(15 * time.Minute)
+			f.expectKeys("n3", "w/")
+		})
+	}
+}
+
+// A key that a stalled change of a value has revoked must not return while that change, or the next one, is under way.
+func TestKeyFromValueStaysRevoked(t *testing.T) {
+	f := keyValueFleet(t)
+	f.setValue("w", "n1", "n2", "n3")
+	f.runFor(25*time.Minute, f.crashesOn("app", "/etc/app", "mode=w"))
+	f.expectInputRollouts("value mode stalled")
+	expect.Equal(t, "the app's file on n3", f.appliedFile("n3", "/etc/app"), "config1 mode=v")
+	f.expectKeys("n3", "w/")
+
+	f.operate(lifecycle.PauseRollout, isInputRollout)
+	f.runFor(time.Minute)
+	f.expectKeys("n3", "w/")
+
+	f.setValue("x", "n1", "n2", "n3")
+	f.plan()
+	f.expectKeys("n3", "w/")
+
+	f.runFor(15*time.Minute, f.crashesOn("app", "/etc/app", "mode=w"))
+	f.expectKeys("n3", "x/")
 }
 
 func TestPausedNodeThatMatchesAgainGrantsAccess(t *testing.T) {

@@ -381,6 +381,7 @@ func (p *plan) setVersion(n *node, pl *api.BlueprintPlacement, version int64) {
 	p.assignDisks(n, pl, version)
 	if version > pl.Version { // the newer version says what access the placement has
 		pl.Revocations = slices.DeleteFunc(slices.Clone(pl.Revocations), func(r resource.Revocation) bool { return !blueprint.FollowsInputs(r) })
+		p.forgetUndoneKeys(pl)
 	}
 	pl.Version = version
 }

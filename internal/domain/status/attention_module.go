@@ -66,7 +66,7 @@ func (f *Fleet) checkRollbacks(l *itemList) {
 		message := fmt.Sprintf("version %d was rolled back: %s", u.Version, u.Reason)
 		if n := len(u.RevokedKeys); n > 0 {
 			message += "; version " + fmt.Sprint(r.To.Version) + " lacks " + api.Count(n, "revoked SSH key")
-			if u.Keys != nil && len(u.Keys.Users) > 0 {
+			if len(u.Keys) > 0 && len(u.Keys[0].Users) > 0 {
 				message += fmt.Sprintf(", and a user who has lost one keeps the keys of version %d", u.Version)
 			}
 		}
