@@ -220,8 +220,8 @@ func (n *linuxNode) finishScan() {
 	last.waiting = append(last.waiting, scan.waiting...)
 	n.applyIfDiskHasReturned(scan.pool)
 	// The scan has taken a workload for another program's if the agent created it meanwhile.
-	owned, err := n.ownedWorkloads()
-	if err != nil || !maps.Equal(owned, scan.owned) {
+	owned, _ := n.ownedWorkloads() // after an error the sets differ, and the next scan reports that error
+	if !maps.Equal(owned, scan.owned) {
 		last.makeDue()
 	}
 }
