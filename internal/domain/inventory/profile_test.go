@@ -22,8 +22,8 @@ func TestNeedNames(t *testing.T) {
 		if f.Tag.Get("json") == "-" {
 			continue // not sent to the control plane
 		}
-		if strings.HasPrefix(f.Name, "Overlay") {
-			continue // a key, not a feature
+		if strings.HasPrefix(f.Name, "Overlay") || f.Name == "Unresponsive" {
+			continue // a key or a fault, not a feature
 		}
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 		names = append(names, name)

@@ -33,7 +33,7 @@ func TestTaggedVLANHowTo(t *testing.T) {
 
 	f.Type(nameTag)
 	f.Await(list)
-	f.Type(preview)
+	f.Await(preview) // the machine is listed before it has reported its disks
 
 	f.AddNode("SIM00002", "web1")
 	f.Succeed("rollout budget set --min-healthy 0s")
