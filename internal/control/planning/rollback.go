@@ -30,7 +30,14 @@ func findRestoredVersion(t *store.Tx, r api.Rollout) (v api.ModuleVersion, err e
 	if v.Document == nil {
 		return v, refuseRollback(r, "it is not stored")
 	}
-	if restored := v.Document.WithRuleOf(&failed); !restored.Equal(v.Document) {
+	restored := v.Document.WithRuleOf(&failed)
+	// If only the placement rule has changed, an operator has chosen to run this workload several times.
+	wasSingleton := v.Document.IsExclusive() && v.Document.Copies() == 1
+	if wasSingleton && restored.Copies() != 1 && !v.Document.SameWorkload(&failed) {
+		return v, refuseRollback(r, fmt.Sprintf("it is a singleton, and the current placement rule would run it several times; "+
+			"to return to its own rule too, run muster module use %s %d", r.Module, v.Version))
+	}
+	if !restored.Equal(v.Document) {
 		v.Document, v.KeptRule = restored, &restored.Place
 	}
 	return v, nil

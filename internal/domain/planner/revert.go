@@ -260,12 +260,6 @@ func InputRollbackBlocker(in Input, r api.Rollout) string {
 }
 
 func (p *plan) rollbackBlocker(mod *moduleState, m *module.Module) string {
-	// m has the current placement rule. If only that rule has changed, an operator has chosen to run m several times.
-	if written := p.versions[versionKey{m.Name, m.Version}]; written.IsExclusive() && written.Copies() == 1 {
-		if m.Copies() != 1 && mod.desired != nil && !p.sameWorkload(written, mod.desired) {
-			return "it was written to run only once, and the current placement rule would run it several times"
-		}
-	}
 	for _, r := range mod.placements {
 		n, pl := p.resolve(r)
 		isTrial := pl.Replaces != "" && pl.State == api.PlacementReserved // the rollback discards or repairs it

@@ -349,24 +349,3 @@ func TestRevertOfVerifiedPlacementFailsItsRollout(t *testing.T) {
 	rollout := f.rolloutOf("ssh")
 	expect.Contains(t, fmt.Sprintf("the reason of the %s rollout", rollout.State), rollout.Reason, "service:ssh.service died")
 }
-
-// Version 2 adds a second replica, and crashes. A rollback would keep both replicas, so the rollout halts if version 1 must not run twice.
-func TestRollbackDoesNotRunSingletonTwice(t *testing.T) {
-	for name, tc := range map[string]struct {
-		fields string
-		want   api.RolloutState
-	}{
-		"singleton":     {"", api.RolloutHalted},
-		"may run twice": {`,"moves":"surge"`, api.RolloutCompleted},
-	} {
-		t.Run(name, func(t *testing.T) {
-			f := appFleet(t, 3, "a", `"place":{"replicas":1}`+tc.fields)
-			f.want(appModule(2, "bad", `"place":{"replicas":2}`+tc.fields))
-			f.runFor(untilRolloutFails, f.crashesOn("app", "/etc/app", "bad"))
-			f.expectRollout(tc.want)
-			if tc.want == api.RolloutHalted {
-				expect.Contains(t, "the reason for the halt", f.appRollout().Reason, "written to run only once")
-			}
-		})
-	}
-}

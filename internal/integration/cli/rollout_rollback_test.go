@@ -19,9 +19,12 @@ func webDefinition(place, path, template string) string {
 func TestRollbackKeepsThePlacementRule(t *testing.T) {
 	t.Parallel()
 	const wait = clitest.Wait
-	for _, tc := range []struct{ name, oldRule, newRule, shown string }{
-		{"where", "{each_node: true, where: {role: web}}", "{each_node: true}", "each node"},
-		{"replicas", "{replicas: 1}", "{replicas: 3, minimum: 1}", "3 replicas"},
+	for _, tc := range []struct {
+		name, oldRule, newRule, shown string
+		oldCount                      int // how many placements the old rule has
+	}{
+		{"where", "{each_node: true, where: {role: web}}", "{each_node: true}", "each node", 1},
+		{"replicas", "{replicas: 2, minimum: 1}", "{replicas: 3, minimum: 1}", "3 replicas", 2},
 	} {
 		for _, path := range []string{"/missing", "/undone"} {
 			t.Run(tc.name+path, func(t *testing.T) {
@@ -47,13 +50,38 @@ func TestRollbackKeepsThePlacementRule(t *testing.T) {
 				f.Eventually("module placements", threeRowsOfVersion1)
 				f.Expect(cmdutil.ExitConflict, "", "module add "+newFile, "which was rolled back")
 
-				// The old definition brings its rule back, after a confirmation, and is no new version.
-				f.Expect(cmdutil.ExitFailed, "", "apply -f "+oldFile, "would lose 2 of 3 placements")
+				// The old definition brings its rule back, and is no new version. Losing most placements needs a confirmation.
+				if tc.oldCount == 1 {
+					f.Expect(cmdutil.ExitFailed, "", "apply -f "+oldFile, "would lose 2 of 3 placements")
+				}
 				f.Succeed("apply --yes -f " + oldFile + wait)
-				f.Eventually("module ls", `web +1 .*(role=web|1 replica)`)
-				f.Eventually("module placements", `\A[^\n]*\nweb[^\n]*\n\z`) // the heading and one row
+				f.Eventually("module ls", `web +1 .*(role=web|2 replicas)`)
+				f.Eventually("module placements", fmt.Sprintf(`\A[^\n]*\n(web[^\n]*\n){%d}\z`, tc.oldCount)) // the heading and the rows
 			})
 		}
+	}
+}
+
+// A rollback keeps the placement rule, so it would run version 1 three times, although that is a singleton.
+func TestRollbackDoesNotMultiplyASingleton(t *testing.T) {
+	t.Parallel()
+	const wait, refusal = clitest.Wait, "it is a singleton.*muster module use web 1"
+	for _, path := range []string{"/missing", "/up"} {
+		t.Run(path, func(t *testing.T) {
+			t.Parallel()
+			f, _ := newWebFleet(t)
+			f.Succeed("module add " + f.WriteFile("old.yaml", webDefinition("{replicas: 1}", "/up", "old")) + wait)
+			addNew := "module add " + f.WriteFile("new.yaml", webDefinition("{replicas: 3, minimum: 1}", path, "new")) + wait
+			if path == "/missing" {
+				f.Expect(cmdutil.ExitFailed, "", addNew, "has halted.*"+refusal)
+			} else {
+				f.Succeed(addNew)
+			}
+			f.Expect(cmdutil.ExitConflict, "", "rollout undo web --yes", refusal)
+
+			f.Succeed("module use web 1 --yes" + wait)
+			f.Eventually("module placements", `\A[^\n]*\nweb[^\n]* 1 [^\n]*\n\z`) // the heading and one row of version 1
+		})
 	}
 }
 
