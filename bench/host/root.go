@@ -18,7 +18,10 @@ import (
 // newPackages are downloaded but not installed. The first call needs the network.
 func buildBase() (string, error) {
 	download := `APT_CONFIG="$MMDEBSTRAP_APT_CONFIG" apt-get -qq -y --download-only install ` + strings.Join(newPackages, " ")
-	return testbed.DebianRoot("bookworm", "systemd,ca-certificates,cfengine3,puppet-agent,ansible-core,python3-apt",
+	// The agent refreshes apt's lists before its first installation. The rounds have no network, so apt would
+	// pause for seven seconds between its attempts.
+	const noRetries = `--aptopt=Acquire::Retries "0"`
+	return testbed.DebianRoot("bookworm", "systemd,ca-certificates,cfengine3,puppet-agent,ansible-core,python3-apt", noRetries,
 		"--dpkgopt=force-unsafe-io", "--skip=cleanup/apt", "--customize-hook="+download, `--customize-hook=chroot "$1" apt-cache gencaches`)
 }
 
