@@ -67,7 +67,8 @@ func TestProductionGuideForReal(t *testing.T) {
 	for _, text := range []string{"muster init eno2\n", "looking for a DHCP server", "muster is running"} {
 		s.guide.block(text) // the small site needs a Debian mirror
 	}
-	s.guide.block("synchronous_mode") // the cluster tests give Patroni these settings
+	s.guide.block("this server no longer has") // TestInitForReal changes a server's address
+	s.guide.block("synchronous_mode")          // the cluster tests give Patroni these settings
 	s.guide.requireAllUsed()
 }
 
