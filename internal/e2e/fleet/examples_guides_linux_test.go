@@ -186,7 +186,11 @@ func (g guideRun) testReboot() {
 
 	// muster did not ask for this reboot, so it is one that an operator has to explain.
 	g.shell("muster machine logs n1 --previous --tail 1000 | grep 'last words'")
-	g.shell("muster machine history n1 | grep 'rebooted without a request'")
+	// If the node's health is unchanged, the control plane stores its return with the next batch of connections.
+	testbed.WaitForSuccess(g.T, "the history has the reboot", func() error {
+		_, err := g.tryShell("muster machine history n1 | grep 'rebooted without a request'")
+		return err
+	})
 }
 
 func (g guideRun) testTimerFires() {
