@@ -64,6 +64,12 @@ func (e *liveMachine) powerOff() {
 	e.done.Wait()
 }
 
+func (e *liveMachine) hasMounted(d *drive) bool {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.m.isMounted(d)
+}
+
 func (e *liveMachine) Reboot() error {
 	e.reboot()
 	return nil

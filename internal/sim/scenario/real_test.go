@@ -226,6 +226,12 @@ func (r *liveFleet) playMachineStep(e *liveMachine, verb string, rest []string) 
 		}
 		m.wipe()
 		r.adopt(m, parseLabels(rest))
+	case "blank":
+		// The fleet may look idle while a placement's replacement settles, and the disk is still in use then.
+		if e.hasMounted(m.findDrive(rest[0])) {
+			return fmt.Errorf("disk %s is mounted on %s", rest[0], m.name)
+		}
+		r.tamper(e, verb, rest)
 	default:
 		r.tamper(e, verb, rest)
 	}
