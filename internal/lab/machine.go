@@ -121,6 +121,9 @@ func (m *Machine) qemuArgs() []string {
 		netdev = "socket,id=n0,fd=4"
 	}
 	a := []string{"-name", m.Name, "-accel", "tcg", "-m", fmt.Sprint(m.MemoryMB),
+		// Before version 8.1, QEMU omits the guest's memory barriers if it cannot have a second CPU. The guest
+		// can then miss an interrupt of a virtio device, and waits for its disk forever.
+		"-smp", "cpus=1,maxcpus=2",
 		"-nodefaults", "-serial", "stdio", "-chardev", "socket,id=monitor,fd=3", "-mon", "chardev=monitor,mode=control",
 		"-uuid", m.UUID,
 		"-smbios", "type=1,manufacturer=QEMU,product=muster-lab,serial=" + m.Serial + ",uuid=" + m.UUID,
