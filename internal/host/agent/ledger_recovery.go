@@ -25,6 +25,10 @@ func Confirm(o resource.Owned, current resource.State, hasBackup bool) (resource
 		expected = withoutFields(expected, resource.FieldRunning)
 		o.Halted = true
 	}
+	if current[resource.FieldFailure] != "" {
+		// A crash is not someone else's change. The agent must keep the workload, to restart or replace it.
+		expected = withoutFields(expected, resource.FieldRunning)
+	}
 	if o.Halted || o.Stopped {
 		// The entry describes the workload as it was before the agent stopped it, so ignore the
 		// differences that stopping causes.

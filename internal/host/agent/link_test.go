@@ -527,6 +527,8 @@ func TestConfirm(t *testing.T) {
 	pausedContainer := resource.Owned{
 		Ref: "container:a", Origin: created, Stopped: true, Applied: resource.State{"running": "yes", "image": "a", "restart": "always"},
 	}
+	service, container := pausedService, pausedContainer
+	service.Stopped, container.Stopped = false, false
 	for name, tc := range map[string]struct {
 		entry       resource.Owned
 		current     resource.State
@@ -544,7 +546,17 @@ func TestConfirm(t *testing.T) {
 		"a paused service":          {entry: pausedService, current: resource.State{"running": "no", "enabled": resource.Blocked}},
 		"a paused container":        {entry: pausedContainer, current: resource.State{"running": "no", "image": "a", "restart": "no"}},
 		"paused, then replaced":     {entry: pausedContainer, current: resource.State{"running": "no", "image": "b"}, wantPending: true},
-		"no applied state":          {entry: resource.Owned{Ref: file, Origin: created}, current: applied, wantErr: "does not record"},
+		"a crashed service":         {entry: service, current: resource.State{"running": "no", "enabled": "yes", "failure": "exited"}},
+		"a service that someone stopped": {
+			entry: service, current: resource.State{"running": "no", "enabled": "yes"}, wantErr: "running is no and should be yes",
+		},
+		"a crashed container": {
+			entry: container, current: resource.State{"running": "no", "image": "a", "restart": "always", "failure": "exited"},
+		},
+		"replaced, then crashed": {
+			entry: container, current: resource.State{"running": "no", "image": "b", "failure": "exited"}, wantPending: true,
+		},
+		"no applied state": {entry: resource.Owned{Ref: file, Origin: created}, current: applied, wantErr: "does not record"},
 		"adopted, changed since": {
 			entry: resource.Owned{Ref: file, Origin: adopted, Applied: applied}, current: found,
 			wantErr: "content is sha256:0 and should be sha256:1",
