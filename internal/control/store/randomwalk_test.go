@@ -108,16 +108,17 @@ func (w *randomWalk) run(r *rapid.T) {
 	}
 }
 
-// eventsByCall lists the lifecycle events that each call may apply, in any order.
+// eventsByCall lists the lifecycle events that each call may apply, in any order. An approval also enables
+// the NIC of a forgotten machine. A refresh resets the boot record of a node that runs its own operating system.
 var eventsByCall = map[string][]api.Event{
 	"sight":          {lifecycle.Sight, lifecycle.Admit, lifecycle.StartProbe, lifecycle.Dismiss},
 	"announce":       {lifecycle.Void, lifecycle.Announce},
 	"survey":         {lifecycle.Survey},
-	"approve_setup":  {lifecycle.ApproveSetup},
+	"approve_setup":  {lifecycle.ApproveSetup, lifecycle.Reactivate, lifecycle.Enroll},
 	"take":           {lifecycle.Take},
 	"setup_complete": {lifecycle.SetupComplete},
 	"setup_failed":   {lifecycle.SetupFailed},
-	"refresh":        {lifecycle.Refresh, lifecycle.Confirm},
+	"refresh":        {lifecycle.Refresh, lifecycle.Confirm, lifecycle.Decommission, lifecycle.Reactivate},
 	"disable":        {lifecycle.Disable},
 	"cancel_setup":   {lifecycle.CancelSetup},
 	"delete":         {lifecycle.Delete},
