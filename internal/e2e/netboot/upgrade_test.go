@@ -130,7 +130,8 @@ func (u upgradeLab) checkFailedUpgrade(good, broken api.Image) {
 	t, ctx, s, machines, ids := u.t, u.ctx, u.site, u.machines, u.ids
 	boots := []string{u.link(0).BootID, u.link(1).BootID}
 	marks := []int{machines[0].Mark(), machines[1].Mark()}
-	out, err := s.CLI(ctx, "machine", "reboot", ids[0], ids[1], "--image", broken.Name, "--deadline", "3m", "--wait")
+	// This second upgrade needs a confirmation, because it would delete the root of the first image.
+	out, err := s.CLI(ctx, "machine", "reboot", ids[0], ids[1], "--image", broken.Name, "--deadline", "3m", "--yes", "--wait")
 	if err == nil {
 		t.Fatalf("the upgrade to an unbootable image succeeded:\n%s", out)
 	}
