@@ -87,7 +87,7 @@ func (w *randomWalk) run(r *rapid.T) {
 		CheckFleetCache(w.outer, w.s, w.reader, w.now)
 		after, _ := w.machineState(b.UUID, own...)
 		afterMore, _ := w.machineState(b.UUID, with...)
-		if !reachable(before, after, eventsByCall[name]) && !reachable(more, afterMore, eventsByCall[name]) {
+		if !reachable(before, after, stepsOf(name)) && !reachable(more, afterMore, stepsOf(name)) {
 			r.Fatalf("%s on %s (%v) led from %+v to %+v, which the lifecycle rules do not allow", name, b.UUID, err, before, after)
 		}
 		switch {
@@ -108,17 +108,16 @@ func (w *randomWalk) run(r *rapid.T) {
 	}
 }
 
-// eventsByCall lists the lifecycle events that each call may apply, in any order. An approval also enables
-// the NIC of a forgotten machine. A refresh resets the boot record of a node that runs its own operating system.
+// eventsByCall lists the lifecycle events that each call may apply, in any order.
 var eventsByCall = map[string][]api.Event{
 	"sight":          {lifecycle.Sight, lifecycle.Admit, lifecycle.StartProbe, lifecycle.Dismiss},
 	"announce":       {lifecycle.Void, lifecycle.Announce},
 	"survey":         {lifecycle.Survey},
-	"approve_setup":  {lifecycle.ApproveSetup, lifecycle.Reactivate, lifecycle.Enroll},
+	"approve_setup":  {lifecycle.ApproveSetup},
 	"take":           {lifecycle.Take},
 	"setup_complete": {lifecycle.SetupComplete},
 	"setup_failed":   {lifecycle.SetupFailed},
-	"refresh":        {lifecycle.Refresh, lifecycle.Confirm, lifecycle.Decommission, lifecycle.Reactivate},
+	"refresh":        {lifecycle.Refresh, lifecycle.Confirm},
 	"disable":        {lifecycle.Disable},
 	"cancel_setup":   {lifecycle.CancelSetup},
 	"delete":         {lifecycle.Delete},
@@ -139,6 +138,21 @@ var eventsByCall = map[string][]api.Event{
 		lifecycle.Expire, lifecycle.ExpireCode, lifecycle.ExpireKey, lifecycle.ExpireProbe,
 		lifecycle.Confirm, lifecycle.Quiesced, lifecycle.Resumed, lifecycle.DecommissionNode,
 	},
+}
+
+// sequenceByCall lists further events that a call may apply to one boot record, but only together and in this order.
+var sequenceByCall = map[string][]api.Event{
+	"approve_setup": {lifecycle.Reactivate, lifecycle.Enroll},       // enables the NIC of a forgotten machine
+	"refresh":       {lifecycle.Decommission, lifecycle.Reactivate}, // resets the record of a node with its own operating system
+}
+
+// stepsOf returns the steps that a call may take. A step is a sequence of events.
+func stepsOf(call string) [][]api.Event {
+	steps := slices.Collect(slices.Chunk(eventsByCall[call], 1))
+	if sequence, ok := sequenceByCall[call]; ok {
+		steps = append(steps, sequence)
+	}
+	return steps
 }
 
 // machineState returns the machine's lifecycle state, including the records of its NICs and of
@@ -162,15 +176,15 @@ func (w *randomWalk) machineState(uuid string, macs ...string) (st lifecycle.Sta
 	return st, of
 }
 
-// reachable reports whether some of the events, each applied at most once and under any
+// reachable reports whether some of the steps, each taken at most once and under any
 // external facts, lead from one state to the other.
-func reachable(from, to lifecycle.State, events []api.Event) bool {
+func reachable(from, to lifecycle.State, steps [][]api.Event) bool {
 	if from.Equal(to) {
 		return true
 	}
-	for i, e := range events {
-		rest := slices.Delete(slices.Clone(events), i, i+1)
-		info, _ := lifecycle.Lookup(e)
+	for i, step := range steps {
+		rest := slices.Delete(slices.Clone(steps), i, i+1)
+		info, _ := lifecycle.Lookup(step[0])
 		members := []int{-1}
 		if info.Subject == lifecycle.BootRecords {
 			members = members[:0]
@@ -180,7 +194,7 @@ func reachable(from, to lifecycle.State, events []api.Event) bool {
 		}
 		for _, m := range members {
 			for _, f := range externalFacts {
-				next, err := lifecycle.Apply(from, e, m, f)
+				next, err := applyStep(from, step, m, f)
 				if err == nil && !next.Equal(from) && reachable(next, to, rest) {
 					return true
 				}
@@ -188,6 +202,17 @@ func reachable(from, to lifecycle.State, events []api.Event) bool {
 		}
 	}
 	return false
+}
+
+func applyStep(state lifecycle.State, step []api.Event, member int, facts lifecycle.Facts) (lifecycle.State, error) {
+	for _, event := range step {
+		next, err := lifecycle.Apply(state, event, member, facts)
+		if err != nil {
+			return state, err
+		}
+		state = next
+	}
+	return state, nil
 }
 
 // externalFacts lists the external facts to try: all true, and with each fact that can block
