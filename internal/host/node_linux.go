@@ -406,7 +406,7 @@ func (n *linuxNode) RecoverOwned(remoteCopy []resource.Owned) (rejected []resour
 		}
 		if len(remoteCopy) > 0 {
 			n.e.logf("the ledger of managed resources was lost; "+
-				"the control plane's copy lists %d resources, of which %d were recovered unchanged", len(remoteCopy), restored)
+				"the control plane's copy lists %d resources, of which %d were recovered", len(remoteCopy), restored)
 		}
 		for _, line := range rejected {
 			n.e.logf("%s was not recovered: %s", line.Ref, line.Reason)

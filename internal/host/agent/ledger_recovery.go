@@ -9,8 +9,9 @@ import (
 // Confirm decides whether an agent that has lost its ledger (its record of the resources that it manages)
 // may restore the entry o from the control plane's copy of that ledger. It returns the entry to restore,
 // or the reason not to. The resource's current state must match what the entry records; otherwise the
-// resource may belong to someone else by now. If the agent created a resource that does not match, Confirm
-// returns a pending entry, so that the next apply takes the resource back only if it matches its declaration.
+// resource may belong to someone else by now. A resource that the agent created is kept although it differs.
+// If it is not recognizably the agent's work, its entry becomes pending, so that the next apply takes the resource
+// back only if it matches its declaration.
 //
 // When the agent takes over an existing file, it backs up the original. hasBackup tells whether that
 // backup still exists. Without it, the agent goes on managing the file, but cannot restore the original.
@@ -43,10 +44,10 @@ func Confirm(o resource.Owned, current resource.State, hasBackup bool) (resource
 		return o, fmt.Errorf("it no longer exists")
 	case len(expected) == 0:
 		return o, fmt.Errorf("the control plane's copy of the ledger does not record its applied state")
-	case isUnproven(o) && !current.Satisfies(expected) && !isForeign(o, current):
-		return o, nil // its creation was interrupted, and the next apply finishes it
-	case o.Origin == resource.OriginCreated && !current.Satisfies(expected) && isForeign(intent, current):
-		return intent, nil // the agent may have changed it after it last uploaded its ledger
+	case o.Origin == resource.OriginCreated && isUnproven(intent) && !current.Satisfies(expected):
+		// Its creation may have been interrupted, or the agent may have changed it after it last uploaded its ledger.
+		o.Pending = o.Pending || isForeign(intent, current)
+		return o, nil
 	case !current.Satisfies(expected):
 		return o, fmt.Errorf("it has changed since the agent applied it: %s", formatDifferences(resource.Differences(current, expected)))
 	}
@@ -65,7 +66,7 @@ func Confirm(o resource.Owned, current resource.State, hasBackup bool) (resource
 // Recover restores entries that are missing from the agent's ledger of owned resources, using the
 // control plane's copy (the mirror). It accepts the entries that Confirm does.
 // hasBackup reports whether the backup that an entry's Original field names still exists. Recover
-// returns the number of resources that are still as recorded, and a line with the reason for each rejected entry.
+// returns the number of resources that it recognized, and a line with the reason for each rejected entry.
 func Recover(
 	mirror []resource.Owned, m Resources, ledger Ledger, hasBackup func(original string) bool,
 ) (restored int, rejected []resource.Line, err error) {
