@@ -70,7 +70,7 @@ func (f *webFleet) testDrain() {
 	m := f.servingMachines()[0]
 	m.drain()
 	f.requireStopped(m)
-	f.waitUntil("the plan holds back the other replicas", func() bool { return f.isWaiting("must restart for a change in") })
+	f.waitUntil("the plan holds back the other replicas", func() bool { return f.isWaiting("waits for the new list peers") })
 	f.observeFor(minHealthy)
 	m.transition(lifecycle.Resume)
 }
