@@ -17,6 +17,9 @@ import (
 func TestBudgetForReal(t *testing.T) {
 	testbed.Part(t, "budget")
 	debianRoot(t) // while the network is still available
+	if testbed.Full() {
+		downloadPackager(t) // for the agent update
+	}
 	if !inNamespace(t) {
 		return
 	}
