@@ -9,9 +9,9 @@ import (
 // Confirm decides whether an agent that has lost its ledger (its record of the resources that it manages)
 // may restore the entry o from the control plane's copy of that ledger. It returns the entry to restore,
 // or the reason not to. The resource's current state must match what the entry records; otherwise the
-// resource may belong to someone else by now. A resource that the agent created is kept although it differs.
-// If it is not recognizably the agent's work, its entry becomes pending, so that the next apply takes the resource
-// back only if it matches its declaration.
+// resource may belong to someone else by now. The exception is a resource that the agent created, unless it is a
+// service or a package: its entry is restored although it differs. If it is not recognizably the agent's work,
+// the entry becomes pending, so that the next apply takes the resource back only if it matches its declaration.
 //
 // When the agent takes over an existing file, it backs up the original. hasBackup tells whether that
 // backup still exists. Without it, the agent goes on managing the file, but cannot restore the original.
