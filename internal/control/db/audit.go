@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"slices"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/audit"
@@ -133,18 +135,27 @@ func FindCause(from Querier, subject, action, pattern string) (api.Cause, error)
 	return audit.CauseOf(found[0]), nil
 }
 
-var latestEntriesQuery = Define("audit/latest", selectAudit+` WHERE subject = $1 ORDER BY seq DESC LIMIT 100`)
-
-// FindLatestEntries returns the last 100 audit entries of each subject in turn, newest first.
-func FindLatestEntries(from Querier, subjects ...string) (all []api.AuditEntry, _ error) {
-	for _, subject := range subjects {
-		found, err := Collect(from, latestEntriesQuery, []any{subject}, ScanAuditEntry)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, found...)
+// Each subject has a subquery of its own, so that the database reads no more than the entries that it returns.
+var latestEntriesQuery = DefineBatch("audit/latest", func(n int) string {
+	subqueries := make([]string, n)
+	for i := range n {
+		subqueries[i] = fmt.Sprintf(`SELECT * FROM (%s WHERE subject = $%d ORDER BY seq DESC LIMIT 100) AS latest`, selectAudit, i+1)
 	}
-	return all, nil
+	return strings.Join(subqueries, " UNION ALL ") + ` ORDER BY seq DESC`
+})
+
+// FindLatestEntries returns the last 100 audit entries of each subject, newest first, by subject.
+func (t *Tx) FindLatestEntries(subjects []string) (map[string][]api.AuditEntry, error) {
+	var keys []any
+	for _, subject := range slices.Compact(slices.Sorted(slices.Values(subjects))) {
+		keys = append(keys, subject)
+	}
+	all := map[string][]api.AuditEntry{}
+	return all, t.EachBatch(latestEntriesQuery, keys, func(scan Scan) error {
+		e, err := ScanAuditEntry(scan)
+		all[e.Subject] = append(all[e.Subject], e)
+		return err
+	})
 }
 
 // nextEntry builds the next audit entry and advances the transaction's head of the hash chain. row

@@ -101,6 +101,7 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []presence.
 			return err
 		}
 
+		var restarts []nodeRestart
 		for _, n := range seen {
 			prev := stored[n.NodeID]
 			// Skip the node if its stored state is newer. The two states are ordered first by when their
@@ -114,9 +115,7 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []presence.
 			}
 			if api.IsOtherBoot(prev.bootID, n.Poll.BootID) {
 				restart := audit.Restart{FirstPoll: db.FromMicros(prev.restartedAt), LastPoll: db.FromMicros(prev.polledAt), BootID: n.Poll.BootID}
-				if err := s.auditUnrequestedReboot(t, n.NodeID, restart); err != nil {
-					return err
-				}
+				restarts = append(restarts, nodeRestart{n.NodeID, restart})
 			}
 			var brokenAt int64
 			if n.Broken {
@@ -131,6 +130,9 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []presence.
 				polledAt, brokenAt, microsOrZero(n.ProbedAt),
 				string(load), int64(n.ClockSkew/time.Second),
 				n.Shared.Zone, n.Shared.Peers, n.Shared.Error, s.Self.ReplicaID)
+		}
+		if err := s.auditUnrequestedReboots(t, restarts); err != nil {
+			return err
 		}
 		_, err := t.ExecBatch(putLinksQuery, linkColumns, rows)
 		return err

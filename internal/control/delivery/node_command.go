@@ -31,6 +31,9 @@ var commandDueCondition = `(o.kind <> 'retire' OR NOT EXISTS (
  AND NOT ` + quorums.NeededByQuorumSQL("o.node_id") + `)
 AND NOT ` + store.IsOrderCondition
 
+// begunRebootCondition holds for the row in node_commands of a reboot that has begun.
+const begunRebootCondition = `kind IN ('reboot', 'reboot_drained') AND delivered_at IS NOT NULL`
+
 var (
 	dueCommandsQuery = db.Define("node-commands/due", `
 SELECT `+store.CommandColumns+` FROM node_commands o WHERE node_id = $1 AND `+commandDueCondition+`
@@ -39,8 +42,7 @@ ORDER BY kind`)
 UPDATE node_commands AS o SET delivered_at = $2, boot_id = $3
 WHERE node_id = $1 AND kind = $4 AND delivered_at IS NULL AND `+commandDueCondition)
 	begunRebootsQuery = db.Define("node-commands/reboots", `
-SELECT kind, boot_id, policy FROM node_commands
-WHERE node_id = $1 AND kind IN ('reboot', 'reboot_drained') AND delivered_at IS NOT NULL ORDER BY kind`)
+SELECT kind, boot_id, policy FROM node_commands WHERE node_id = $1 AND `+begunRebootCondition+` ORDER BY kind`)
 	bootRecordSeqQuery = db.Define("node-commands/boot-record-seq", `
 SELECT b.seq FROM nodes n JOIN boot_records b ON b.server_uuid = n.server_uuid
 WHERE n.node_id = $1 AND b.server_uuid <> '' ORDER BY b.seq DESC LIMIT 1`)

@@ -10,6 +10,8 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/status"
 	"muster.internal/internal/testbed/expect"
@@ -116,6 +118,32 @@ func TestInventedBootsCannotFloodTheAuditLog(t *testing.T) {
 		if got := describeUnrequestedReboots(p); got != "" {
 			p.Errorf("a day later, the status says %q, want nothing", got)
 		}
+	})
+}
+
+// The restarts of several nodes are saved together. Muster has rebooted the first node, which must not explain
+// the restart of the second.
+func TestRestartsInOneBatchAreJudgedSeparately(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		nodes := TwoNodes(t, s)
+		saveBoot := func(bootID string, at time.Time) {
+			var seen []presence.NodeSeen
+			for _, node := range nodes {
+				seen = append(seen, presence.NodeSeen{NodeID: node, At: at, PolledAt: at, Poll: api.LinkPoll{Version: "1", BootID: bootID}})
+			}
+			MustSucceed(t, s.Delivery.WriteLinks(t.Context(), at, seen))
+		}
+		saveBoot("old", StartTime)
+		var rebootSeq int64
+		MustSucceed(t, s.Write(t.Context(), "test", StartTime, api.SystemCaller, func(tx *store.Tx) (err error) {
+			rebootSeq, err = tx.Audit("rebooted", store.NodeSubject(nodes[0]), db.Detail{"boot_id": "new"})
+			return err
+		}))
+
+		saveBoot("new", StartTime.Add(time.Minute))
+		newActions := func(node string) string { return strings.Join(NodeAuditActions(t, s, node, rebootSeq), " ") }
+		expect.Equal(t, "the new audit entries of the node that muster rebooted", newActions(nodes[0]), "")
+		expect.Equal(t, "the new audit entries of the other node", newActions(nodes[1]), "unrequested_reboot")
 	})
 }
 
