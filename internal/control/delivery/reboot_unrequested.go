@@ -19,7 +19,7 @@ import (
 const maxRebootsPerHour = 10
 
 var (
-	machinesOfNodesQuery = db.DefineLookup("reboots/machines", `SELECT node_id, server_uuid FROM nodes WHERE node_id IN %s`)
+	machinesOfNodesQuery = db.DefineLookup("reboots/server-uuids", `SELECT node_id, server_uuid FROM nodes WHERE node_id IN %s`)
 	rebootsOfNodesQuery  = db.DefineLookup("reboots/begun", `SELECT node_id, boot_id FROM node_commands WHERE node_id IN %s AND `+begunRebootCondition)
 	// The action is written out, so that the partial index audit_unrequested_reboots applies.
 	unrequestedRebootsQuery = db.Define("reboots/unrequested", `
